@@ -10,8 +10,7 @@ use quorate_plan::Step;
 
 use super::homes::next_command;
 use super::{
-    BadInput, Cluster, NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, observe_quorum, refuse,
-    show_finding, tell,
+    BadInput, Cluster, Result, Unsupported, bail, observe_quorum, refuse, show_finding, tell,
 };
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::private_keys::find_private_keys;
@@ -55,8 +54,7 @@ impl Cluster {
                 why: "a cluster in Kubernetes has no agents",
                 way: "change its resource with kubectl",
             }),
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_reconcile::certificates::unix_time;
 
-use super::{BadInput, Cluster, NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, refuse, tell};
+use super::{BadInput, Cluster, Result, Unsupported, bail, refuse, tell};
 use crate::local::last_spec;
 use crate::local::tls_files::{etcdctl_variables, write_bundle};
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
@@ -42,8 +42,7 @@ impl Cluster {
             Cluster::Kubernetes(it) => {
                 (it.object.spec.tls_issuer().is_own(), it.client().read_authority(&it.name).await?)
             }
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         };
         if !is_own {
             refuse!(
@@ -56,7 +55,8 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn rotate_ca(&self) -> Result<()> {
+    /// Asks the reconciler for a new CA.
+    pub(crate) async fn rotate_ca(&self) -> Result<()> {
         let fingerprint = async || Result::<_>::Ok(self.authority().await?.0.fingerprint());
         match self {
             Cluster::Machine(home) => {
@@ -77,8 +77,7 @@ impl Cluster {
                 it.tell_of_request("a new CA");
                 Ok(())
             }
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         }
     }
 }

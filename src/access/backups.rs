@@ -1,6 +1,6 @@
 //! Gives a command of `quorate backup` the store, the key and the members that the cluster's backup job has.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -14,6 +14,13 @@ use crate::operator::objects::backup_pods::BACKUP_CONTAINER;
 
 /// This binary. Unlike its path, this still works after an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
+
+/// This binary with these arguments, under its usual name.
+pub(crate) fn own_program(arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
+    let mut command = Command::new(OWN_PROGRAM);
+    command.arg0("quorate").args(arguments);
+    command
+}
 
 /// In the shell, these may be meant for another cluster, a user who is not root, or another store,
 /// which would get the requests that are signed with this store's credentials.
@@ -100,8 +107,7 @@ impl Home {
         let store = variables.remove("QUORATE_BACKUP_STORE").unwrap_or_default();
         let end_of_options = arguments.iter().position(|it| it == "--").unwrap_or(arguments.len());
         arguments.insert(end_of_options, format!("--store={store}").into());
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0("quorate").args(arguments);
+        let mut command = own_program(arguments);
         for name in IGNORED_VARIABLES {
             command.env_remove(name);
         }

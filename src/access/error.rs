@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use super::Cluster;
 use crate::local::{BadInput, LocalError, RunError};
 
 pub(crate) type Result<T, E = AccessError> = std::result::Result<T, E>;
@@ -68,17 +69,22 @@ pub(crate) struct Unsupported {
     pub(super) way: &'static str,
 }
 
-/// The error of all that needs a reconciler, for a cluster that is named by its endpoints.
-pub(super) const NO_RECONCILER: Unsupported = Unsupported {
-    why: "endpoints lead only to the members, and not to what manages them",
-    way: "name the cluster with --home, or use `kubectl quorate`",
-};
-
-/// The same for members that somebody else runs.
-pub(super) const NOT_OURS: Unsupported = Unsupported {
-    why: "somebody else runs these members, and the agents never change them",
-    way: "run `quorate status` for the commands that repair them, or edit the file of each agent",
-};
+impl Cluster {
+    /// The error of all that needs a reconciler, for members that somebody else runs or that are named by
+    /// their endpoints.
+    pub(super) fn unmanaged(&self) -> AccessError {
+        AccessError::from(match self {
+            Cluster::External(_) => Unsupported {
+                why: "somebody else runs these members, and the agents never change them",
+                way: "run `quorate status` for the commands that repair them, or edit the file of each agent",
+            },
+            _ => Unsupported {
+                why: "endpoints lead only to the members, and not to what manages them",
+                way: "name the cluster with --home, or use `kubectl quorate`",
+            },
+        })
+    }
+}
 
 /// Returns a [`BadInput`](super::BadInput) whose text is written as for `format!`.
 macro_rules! refuse {

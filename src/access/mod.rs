@@ -5,7 +5,7 @@
 //!                                                  ├─ members            clients for root, with their tunnels
 //!                                                  ├─ backup_command     its store and key
 //!                                                  ├─ agents             a new spec for all hosts
-//!                                                  └─ request            work for its reconciler
+//!                                                  └─ replace, survey, … work for its reconciler
 //! ```
 //!
 //! `preview` and `stop` take a home that need not have a cluster yet, or any more.
@@ -34,9 +34,9 @@ mod stop;
 
 use quorate_client::Credentials;
 
-pub(crate) use self::backups::{BackupCall, OWN_PROGRAM};
+pub(crate) use self::backups::{BackupCall, OWN_PROGRAM, own_program};
 pub(crate) use self::error::{AccessError, refuse};
-use self::error::{NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, causing};
+use self::error::{Result, Unsupported, bail, causing};
 use self::kubernetes::Resource;
 pub(crate) use self::kubernetes::{Kubernetes, current_activity};
 pub(crate) use self::member_view::{MemberView, member_views};
@@ -83,14 +83,6 @@ pub(crate) struct Home {
     credentials: Option<Credentials>,
 }
 
-/// Work that the cluster's reconciler does.
-pub(crate) enum Request {
-    Replace(replacement::Replacement),
-    Restart,
-    Recover(recovery::Recovery),
-    RotateCa,
-}
-
 impl Cluster {
     /// Finds the cluster. This calls no member yet.
     pub(crate) async fn open(selector: Selector, intent: Intent) -> Result<Cluster> {
@@ -128,17 +120,8 @@ impl Cluster {
         }
     }
 
-    /// Hands a request to the reconciler, and follows the work as far as the request says.
-    pub(crate) async fn request(&self, request: Request) -> Result<()> {
-        match request {
-            Request::Replace(it) => Box::pin(self.replace(it)).await,
-            Request::Restart => self.restart().await,
-            Request::Recover(it) => Box::pin(it.carry_out()).await,
-            Request::RotateCa => self.rotate_ca().await,
-        }
-    }
-
-    async fn restart(&self) -> Result<()> {
+    /// Asks the operator to restart the members.
+    pub(crate) async fn restart(&self) -> Result<()> {
         let resource = self.resource(
             "only the operator takes requests for a restart",
             "set spec.rollout.restartedAt in the cluster file",
@@ -153,8 +136,7 @@ impl Cluster {
         match self {
             Cluster::Machine(_) | Cluster::Hosts(_) => bail!(Unsupported { why, way }),
             Cluster::Kubernetes(resource) => Ok(resource),
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         }
     }
 }

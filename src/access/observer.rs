@@ -184,8 +184,9 @@ impl Observer {
         }
     }
 
-    /// Observes until each member that is behind another one has either got on, or counts as stalled.
-    async fn observe_progress(&mut self) -> Result<ClusterState> {
+    /// Observes for a command that does so only once: until each member that is behind another one has
+    /// either got on, or counts as stalled.
+    pub(super) async fn observe_and_confirm(&mut self) -> Result<ClusterState> {
         let mut state = self.observe().await?;
         let (mut lagging, first_at) = (lagging_nodes(&state.observed), state.observed.now);
         while !lagging.is_empty() && state.observed.now.since(first_at) < 2 * STALL_MS {
@@ -193,12 +194,6 @@ impl Observer {
             state = self.observe().await?;
             lagging = &lagging & &lagging_nodes(&state.observed);
         }
-        Ok(state)
-    }
-
-    /// Observes for a command that does so only once.
-    pub(super) async fn observe_and_confirm(&mut self) -> Result<ClusterState> {
-        let state = self.observe_progress().await?;
         self.confirm(state).await
     }
 

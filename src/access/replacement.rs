@@ -10,9 +10,7 @@ use quorate_plan::report::NodeHealth;
 use quorate_plan::{Obstacle, Step, next_step};
 
 use super::observer::{ClusterState, Observer};
-use super::{
-    BadInput, Cluster, Home, NO_RECONCILER, NOT_OURS, Resource, Result, bail, refuse, tell,
-};
+use super::{BadInput, Cluster, Home, Resource, Result, bail, refuse, tell};
 use crate::hosts::HostView;
 
 /// The time between two observations while waiting for the replacement.
@@ -25,8 +23,6 @@ pub(crate) struct Replacement {
     member: Option<MemberId>,
     /// Whether that member works, so that a person should confirm.
     pub(crate) is_healthy: bool,
-    /// Whether the request returns only when the new member votes. The operator is never waited for.
-    pub(crate) waits: bool,
 }
 
 impl Cluster {
@@ -37,21 +33,22 @@ impl Cluster {
                 Box::pin(home.check_replacement(node.into())).await
             }
             Cluster::Kubernetes(resource) => resource.check_replacement(node),
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         }
     }
 
-    pub(super) async fn replace(&self, it: Replacement) -> Result<()> {
+    /// With `waits`, this returns only when the new member votes. The operator is never waited for.
+    pub(crate) async fn replace(&self, it: Replacement, waits: bool) -> Result<()> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => Box::pin(home.replace(it)).await,
+            Cluster::Machine(home) | Cluster::Hosts(home) => {
+                Box::pin(home.replace(it, waits)).await
+            }
             Cluster::Kubernetes(resource) => {
                 resource.client().request_replacement(&resource.name, &it.node.0).await?;
                 resource.tell_of_request("a replacement");
                 Ok(())
             }
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
         }
     }
 }
@@ -64,7 +61,7 @@ impl Resource {
             bail!(refuse_only_voter(&member.name, name, &scale));
         }
         let is_healthy = member.health == NodeHealth::Healthy;
-        Ok(Replacement { node: member.name.clone(), member: member.id, is_healthy, waits: false })
+        Ok(Replacement { node: member.name.clone(), member: member.id, is_healthy })
     }
 }
 
@@ -106,11 +103,11 @@ impl Home {
         }
         let is_healthy =
             observed.nodes.get(&node).is_some_and(|it| it.health.has_leader() && !it.data_gone);
-        Ok(Replacement { node, member, is_healthy, waits: false })
+        Ok(Replacement { node, member, is_healthy })
     }
 
-    async fn replace(&self, it: Replacement) -> Result<()> {
-        let Replacement { node, member, waits, .. } = it;
+    async fn replace(&self, it: Replacement, waits: bool) -> Result<()> {
+        let Replacement { node, member, .. } = it;
         self.files.write_replace_request(&node, &ReplaceRequest { member, at: Clock.now() })?;
         let Some(up) = self.files.read_up_state()? else {
             tell!(

@@ -100,8 +100,7 @@ impl Resource {
             status_failure: failure.as_deref(),
             now: Clock.now(),
         };
-        let verdict = Verdict::of(&self.object, &sighting);
-        ResourceReport { object: self.object.clone(), verdict, is_operator_ready }
+        ResourceReport::new(self.object.clone(), &sighting)
     }
 }
 
@@ -122,13 +121,16 @@ impl Kubernetes {
 }
 
 impl ResourceReport {
+    pub(super) fn new(object: ClusterObject, sighting: &Sighting<'_>) -> Self {
+        let (verdict, is_operator_ready) =
+            (Verdict::of(&object, sighting), sighting.is_operator_ready);
+        ResourceReport { object, verdict, is_operator_ready }
+    }
+
     /// Without a look at the cluster's pods.
-    pub(super) fn of_status(
-        object: ClusterObject,
-        is_operator_ready: Option<bool>,
-    ) -> ResourceReport {
+    pub(super) fn of_status(object: ClusterObject, is_operator_ready: Option<bool>) -> Self {
         let sighting =
             Sighting { is_operator_ready, pods: None, status_failure: None, now: Clock.now() };
-        ResourceReport { verdict: Verdict::of(&object, &sighting), object, is_operator_ready }
+        ResourceReport::new(object, &sighting)
     }
 }

@@ -16,7 +16,7 @@ use crate::local::Engine;
 /// Then install the file on every host. Once all agents answer, they restart the members one at a
 /// time, the leader last, with the same binary, data directory, user and certificates.
 /// `quorate release` gives the cluster back.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate adopt > cluster.yaml      on one host\n  \
     quorate install -f cluster.yaml   on every host\n\n\
     Exit codes: 0 printed · 1 failed · 2 the cluster cannot be adopted as it is")]
@@ -32,11 +32,11 @@ pub(crate) struct Args {
     root_password_file: Option<PathBuf>,
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     block_on(print_cluster_file(args))
 }
 
-async fn print_cluster_file(args: Args) -> Result<ExitCode> {
+async fn print_cluster_file(args: Args) -> Result<()> {
     let pid = args.pid.map_or_else(find_only_etcd, Ok)?;
     let password_file = args.root_password_file.map(std::path::absolute).transpose()?;
     let password_file = password_file.as_ref().map(|it| it.to_string_lossy());
@@ -51,9 +51,7 @@ async fn print_cluster_file(args: Args) -> Result<ExitCode> {
     etcd.check_adoption(&spec, node, &engine).await.map_err(BadInput)?;
 
     print!("{}", to_yaml_text(&cluster)?);
-    for change in etcd.describe_changes(&spec, node) {
-        eprintln!("warning: {change}");
-    }
+    warn_of(etcd.describe_changes(&spec, node));
     eprintln!(
         "note: nothing was changed. Save a backup (etcdctl snapshot save), copy this file to all {} \
          hosts, and run on each:\n  quorate install -f FILE\nor, without systemd:\n  quorate up -f \
@@ -61,7 +59,7 @@ async fn print_cluster_file(args: Args) -> Result<ExitCode> {
         spec.wanted.nodes.len(),
         shell_quote(program)
     );
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Checks a file for hosts that was made of a running etcd.

@@ -15,7 +15,7 @@ use super::prelude::*;
 /// protection, a user or a member is removed.
 ///
 /// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate apply -f five.yaml --dry-run   what would change\n  \
     quorate plan -f five.yaml              the steps that would follow\n  \
     quorate apply -f five.yaml\n\n\

@@ -1,14 +1,14 @@
 //! The hidden command `quorate as-member`, with which root has a member's user work on that member's data.
 
 use std::io;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use quorate_node::home::{User, do_task_as_member};
 
 use crate::local::process::own_command_as_member;
 
 /// Do one task on a node's home for the parent process
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(crate) struct Args {
     /// The home and the task, as JSON
     request: String,
@@ -21,7 +21,7 @@ pub(super) fn command(user: User) -> io::Result<Command> {
     Ok(command)
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     println!("{}", do_task_as_member(&args.request)?);
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -1,7 +1,6 @@
 //! The command `quorate aside`, which lists, restores and deletes data that was set aside: the data
 //! directories of former members, which are renamed and kept in the home of their node.
 
-use clap::Subcommand;
 use quorate_cluster::{MemberId, NodeName, Timestamp};
 use quorate_node::home::{NodeHome, Retention, SetAside};
 use serde::Serialize;
@@ -16,20 +15,14 @@ use crate::access::homes::set_aside::check_quorum_after_restore;
 ///
 /// When a member is replaced, its data is not deleted but moved to a directory in its node's home.
 /// It can be restored while the node is stopped, until `quorate aside prune` deletes it.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Subcommand)]
 #[command(after_help = "Examples:
   quorate aside list                         what is kept, of all nodes
   quorate aside restore etcd1                the newest set-aside of etcd1 becomes its data
   quorate aside prune etcd1 --keep 0         delete all that is kept of etcd1
   quorate aside list /var/lib/etcd/etcd1.quorate
                                              of a node that runs without quorate up")]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    action: Action,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
+pub(crate) enum Args {
     /// Show the data that was set aside
     List {
         #[command(flatten)]
@@ -82,17 +75,17 @@ struct SetAsideRow {
     path: String,
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    match args.action {
-        Action::List { cluster, node, output } => {
+pub(crate) fn run(args: Args) -> Result<()> {
+    match args {
+        Args::List { cluster, node, output } => {
             let nodes = node_homes(&cluster, Intent::Read, node.as_deref().map(Path::new))?;
             list_set_asides(&nodes, output)?;
         }
-        Action::Restore { cluster, node, name, force } => {
+        Args::Restore { cluster, node, name, force } => {
             let (node, home) = find_node(cluster, &node)?;
             restore_set_aside(&node, &home, name.as_deref(), force)?;
         }
-        Action::Prune { cluster, node, keep, force } => {
+        Args::Prune { cluster, node, keep, force } => {
             let (node, home) = find_node(cluster, &node)?;
             let retention = if force {
                 Retention { prunable: home.set_asides()?, warnings: Vec::new() }
@@ -108,7 +101,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
             }
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// The name and the home of one node. `node` is its name, or the path of its home or of its data

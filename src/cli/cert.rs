@@ -12,7 +12,7 @@ const MAX_USER_BYTES: usize = 64;
 /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
 /// them. With authentication, whoever has these files is the user USER. Nobody renews this
 /// certificate, and only a new CA revokes it.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  eval \"$(quorate cert alice)\"\n  \
     quorate cert app --days 365 --out /etc/app/etcd")]
 pub(crate) struct Args {

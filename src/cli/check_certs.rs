@@ -11,7 +11,7 @@ use super::prelude::*;
 /// the new binary before an upgrade. It needs no keys, and opens no connection.
 ///
 /// Exits with 1 if a certificate is refused.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate check-certs --cacert ca.pem\n  \
     quorate check-certs --cacert ca.pem server.pem peer.pem clients/*.crt")]
 pub(crate) struct Args {
@@ -26,9 +26,7 @@ pub(crate) struct Args {
 pub(crate) fn run(Args { cacert, certificates }: Args) -> Result<ExitCode> {
     let bad_input = |error: TlsError| BadInput(error.without_setting());
     let cas = CaFile::read(&TlsFile { setting: "--cacert", path: cacert }).map_err(bad_input)?;
-    for warning in cas.warnings() {
-        eprintln!("warning: {warning}");
-    }
+    warn_of(cas.warnings());
     let mut code = ExitCode::SUCCESS;
     for path in certificates {
         let file = TlsFile { setting: "file", path };
@@ -37,9 +35,7 @@ pub(crate) fn run(Args { cacert, certificates }: Args) -> Result<ExitCode> {
             Ok(Acceptance { common_name, sides, warning }) => {
                 let sides = sides.join(" and ");
                 println!("{shown}: accepted as {sides}, with the common name {common_name:?}");
-                if let Some(warning) = warning {
-                    eprintln!("warning: {shown}: {warning}");
-                }
+                warn_of(warning.map(|it| format!("{shown}: {it}")));
             }
             Err(why) => {
                 println!("{shown}: refused: {why}");

@@ -17,7 +17,7 @@ pub(crate) struct HomeArg {
 }
 
 // A command with the options that name its cluster.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct On<C: clap::Args, S: clap::Args> {
     #[command(flatten)]
     command: C,
@@ -66,7 +66,7 @@ impl NamesCluster for ClusterArg {
 }
 
 // For commands that work only on one host among several.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct HostHomeArg {
     /// The cluster's home on this host [default: the home of this host's agent]
     #[arg(long, value_name = "DIR")]
@@ -79,7 +79,7 @@ impl NamesCluster for HostHomeArg {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct HomeOrEndpoints {
     #[command(flatten)]
     cluster: ClusterArg,
@@ -101,7 +101,7 @@ impl NamesCluster for HomeOrEndpoints {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct KubeadmArg {
     /// On a control-plane node, as root: take the endpoints and certificates of kubeadm's etcd
     #[arg(long, conflicts_with_all = ["home", "file"])]
@@ -123,7 +123,7 @@ impl KubeadmArg {
 }
 
 // For commands that look at a cluster with a home here, or at any etcd.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct AnyClusterArgs {
     #[command(flatten)]
     cluster: ClusterArg,

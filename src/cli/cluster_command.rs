@@ -1,10 +1,9 @@
 //! A command for an existing cluster, which is written once for `quorate` and for `kubectl quorate`.
 
-use quorate_cluster::render::caller::WARNING_PREFIX;
 use quorate_io::StopSignals;
 
 use super::prelude::*;
-use crate::access::{Progress, Request, Selector};
+use crate::access::{Progress, Selector};
 
 /// The options of a command without those that name its cluster, and its work.
 pub(super) trait ClusterCommand: Sized {
@@ -24,14 +23,6 @@ pub(super) trait ClusterCommand: Sized {
             let cluster = Cluster::open(selector.into(), self.intent()).await?;
             self.carry_out(&cluster).await
         })
-    }
-}
-
-/// A request that needs no question is a whole command.
-impl ClusterCommand for Request {
-    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
-        cluster.request(self).await?;
-        Ok(ExitCode::SUCCESS)
     }
 }
 
@@ -61,7 +52,7 @@ pub(super) fn print_progress(progress: Progress) {
     match progress {
         Progress::Stage(text) => println!("{text}"),
         Progress::Activity(text) => eprintln!("{text}"),
-        Progress::Warning(text) => eprintln!("{WARNING_PREFIX}{text}"),
+        Progress::Warning(text) => warn_of([text]),
         Progress::Finding(finding) => eprintln!("{finding}"),
     }
 }

@@ -12,19 +12,18 @@ use crate::access::OWN_PROGRAM;
 ///
 /// For an init container, which copies the program into a volume. From there, a container with an
 /// etcd image runs it as `quorate node --exec etcd`.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(crate) struct Args {
     /// The file to write; an existing one is replaced
     dest: PathBuf,
 }
 
-pub(crate) fn run(Args { dest }: Args) -> Result<ExitCode> {
+pub(crate) fn run(Args { dest }: Args) -> Result<()> {
     let shown = dest.display();
     if dest.file_name().is_none() || dest.is_dir() {
         refuse!("{shown}: is a directory; name the file to be made in it");
     }
-    copy_to(&dest).with_context(|| format!("cannot copy this program to {shown}"))?;
-    Ok(ExitCode::SUCCESS)
+    copy_to(&dest).with_context(|| format!("cannot copy this program to {shown}"))
 }
 
 /// The copy is written under another name and then renamed, for two reasons: Linux does not

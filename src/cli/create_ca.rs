@@ -16,7 +16,7 @@ use crate::local::tls_files::{read_shared_ca, shared_ca_path};
 /// Writes NAME.ca.pem beside the cluster file. Run this once, and copy both files to every host.
 /// Each agent issues and renews its own certificates with it. The file has the CA's key, so whoever
 /// reads it can become root or a member. On one machine and on Kubernetes, this is not needed.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate create-ca\n  \
     quorate create-ca --replace -f /etc/quorate/cluster.yaml")]
 pub(crate) struct Args {
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     replace: bool,
 }
 
-pub(crate) fn run(Args { file, replace }: Args) -> Result<ExitCode> {
+pub(crate) fn run(Args { file, replace }: Args) -> Result<()> {
     let name = cluster_file::read_spec(Some(&file))?.spec.metadata.name;
     let path = shared_ca_path(&canonical_file_path(&file), &name);
     let (former, shown) = (read_shared_ca(&path).map_err(|it| BadInput(it.0))?, path.display());
@@ -46,5 +46,5 @@ pub(crate) fn run(Args { file, replace }: Args) -> Result<ExitCode> {
         .with_context(|| format!("cannot write {shown}"))?;
     let fingerprint = Authority::read(&bundle)?.fingerprint();
     println!("wrote {shown} (CA {fingerprint:.12}); copy it beside the cluster file of every host");
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

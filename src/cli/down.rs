@@ -11,7 +11,7 @@ use crate::access::Stop;
 /// home is deleted afterwards, with the data of all members and the data that was set aside.
 ///
 /// On one of several hosts, this concerns the agent, the node and the data of this host only.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  quorate down\n  quorate down --home /srv/demo --delete-data -y"
 )]
@@ -26,11 +26,10 @@ pub(crate) struct Args {
     yes: bool,
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let stop = Stop::prepare(&args.cluster.to_home(), args.delete_data)?;
     if let Some((dir, content)) = stop.deletion() {
         confirm(args.yes, &format!("Delete {} with {content}?", dir.display()))?;
     }
-    block_on(stop.carry_out())?;
-    Ok(ExitCode::SUCCESS)
+    block_on(stop.carry_out())
 }

@@ -17,7 +17,7 @@ use crate::access::KUBEADM_MANIFEST;
 /// the file of a standby on the same hosts, and prints the steps that move the cluster to it.
 ///
 /// With --care, the file is for agents that leave a running etcd as it is, and give it backups and upkeep.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate init                    cluster.yaml, for `quorate up -f cluster.yaml`
   quorate init hosts              the same for hosts of your own
@@ -67,14 +67,10 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
                 init_kubeadm::describe(manifest, file)
             };
         }
-        (_, Some(_)) => {
-            refuse!("--manifest needs `quorate init kubeadm`");
-        }
-        (Platform::Kubernetes, None) if args.care.care => {
-            refuse!(
-                "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
-            );
-        }
+        (_, Some(_)) => refuse!("--manifest needs `quorate init kubeadm`"),
+        (Platform::Kubernetes, None) if args.care.care => refuse!(
+            "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
+        ),
         (_, None) if args.care.care => return init_care::describe(&args.care, None, file),
         (Platform::Local, None) => {
             (include_str!("../../deploy/samples/init-local.yaml"), "run it:  quorate up")
@@ -91,7 +87,7 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
     Ok((example.replace(DEFAULT_FILE, file), format!("{next} -f {file}")))
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let (path, has_steps) = (&args.file, args.platform == Platform::Kubeadm || args.care.care);
     if path == Path::new("-") {
         let (text, next) = describe(&args, DEFAULT_FILE)?;
@@ -99,13 +95,13 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         if has_steps {
             eprintln!("{next}");
         }
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     let name = path.display().to_string();
     let (text, next) = describe(&args, &shell_quote(path))?;
     let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            refuse!("{name} exists and is left as it is; name another file with -f");
+            refuse!("{name} exists and is left as it is; name another file with -f")
         }
         opened => opened.with_context(|| format!("cannot write {name}"))?,
     };
@@ -116,5 +112,5 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         return Err(error).with_context(|| format!("cannot write {name}"));
     }
     println!("wrote {name}{} {next}", if has_steps { "." } else { ";" });
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -24,7 +24,7 @@ const HEADER: &str =
 # The agents never start, stop, add or remove a member. docs/care.md explains each field.
 ";
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(next_help_heading = "Care for a running etcd")]
 pub(super) struct CareArgs {
     /// Write the file of agents that only take backups of a running etcd and do its upkeep
@@ -57,9 +57,7 @@ pub(super) fn describe(
 ) -> Result<(String, String)> {
     let backup = args.backup.as_deref().map(parse_store).transpose()?;
     let Kubeadm { spec: mut external, has_retention } = match manifest {
-        Some(_) if !args.endpoints.is_empty() => {
-            refuse!("give either kubeadm or --endpoints");
-        }
+        Some(_) if !args.endpoints.is_empty() => refuse!("give either kubeadm or --endpoints"),
         Some(manifest) => Kubeadm::read(manifest)?,
         None => Kubeadm { spec: args.external_spec()?, has_retention: false },
     };
@@ -148,9 +146,7 @@ fn parse_store(text: &str) -> Result<StoreSpec, BadInput> {
         "s3" => StoreSpec { s3: bucket, ..StoreSpec::default() },
         "gs" => StoreSpec { gcs: bucket, ..StoreSpec::default() },
         "az" => StoreSpec { azure: bucket, ..StoreSpec::default() },
-        _ => {
-            refuse!("--backup: write s3://BUCKET/FOLDER, gs://…, az://…, or a directory");
-        }
+        _ => refuse!("--backup: write s3://BUCKET/FOLDER, gs://…, az://…, or a directory"),
     })
 }
 

@@ -15,7 +15,7 @@ use super::prelude::*;
 ///
 /// Needs no running node. Reads the whole log of each node and checks every record. Nothing is
 /// changed. PATH is the home of a cluster, the home of one node, or a data directory.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 all data can be started from · 3 some cannot · 1 failed · \
 2 bad input
 
@@ -119,7 +119,10 @@ fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
         running: home.is_locked()?,
         data: disk.word(),
         summary: disk_summary(&disk, stamp.as_ref(), report.as_ref()),
-        stamp: stamp.or(restorable_stamp.map(|it| it.stamp)).map(StampView::from),
+        stamp: stamp.or(restorable_stamp.map(|it| it.stamp)).map(|it| {
+            let Stamp { cluster, member, incarnation, founding, .. } = it;
+            StampView { cluster, member, incarnation, founding }
+        }),
         log: report.map(LogView::from),
         bytes: home.data_bytes()?,
         asides: home.set_asides()?.into_iter().map(|a| a.name).collect(),
@@ -180,13 +183,6 @@ fn describe_node(view: &NodeView) -> Vec<String> {
         add("last end", format!("{}: {}", exit.kind, exit.detail));
     }
     lines
-}
-
-impl From<Stamp> for StampView {
-    fn from(it: Stamp) -> Self {
-        let Stamp { cluster, member, incarnation, founding, .. } = it;
-        StampView { cluster, member, incarnation, founding }
-    }
 }
 
 impl From<WalReport> for LogView {

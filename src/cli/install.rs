@@ -23,7 +23,7 @@ use crate::local::finding::Finding;
 /// With spec.external, the agent runs no member, and etcd is not restarted; see `quorate init --care`.
 ///
 /// To upgrade, run the newer program's `install`. The node keeps running while its agent restarts.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate install -f cluster.yaml --check         only check, and show what would change\n  \
     quorate install -f cluster.yaml --engine etcd   install, with an upstream etcd\n  \

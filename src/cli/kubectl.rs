@@ -11,13 +11,13 @@ use super::kubectl_status::print_clusters;
 use super::moves::{hand_over, promote};
 use super::prelude::*;
 use super::{backup, cert, print, recover, replace, rotate_ca, snapshot, status, top, ui};
-use crate::access::{KubeOptions, Kubernetes, Request, Selector, current_activity};
+use crate::access::{KubeOptions, Kubernetes, Selector, current_activity};
 
 /// Show, repair and back up clusters in Kubernetes
 ///
 /// `kubectl quorate …` runs the same commands, once a link to this program with the name
 /// kubectl-quorate is on the PATH.
-#[derive(Debug, clap::Parser)]
+#[derive(clap::Parser)]
 #[command(version = super::VERSION, propagate_version = true)]
 #[command(
     after_help = "Examples:\n  quorate kubectl status\n  quorate kubectl status demo -n db --context prod\n  \
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     flags: KubectlFlags,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(next_help_heading = "As for kubectl")]
 struct KubectlFlags {
     /// The namespace [default: the one of the current context; for `ui`, all]
@@ -81,7 +81,7 @@ fn parse_request_timeout(text: &str) -> Result<Duration, &'static str> {
 /// [`Named`] is all that it takes.
 macro_rules! plugin_commands {
     ($($(#[$attribute:meta])* $name:ident($arguments:ty),)*) => {
-        #[derive(Debug, clap::Subcommand)]
+        #[derive(clap::Subcommand)]
         enum Command {
             // The examples of a command are those for `quorate`.
             $(#[command(after_help = None::<&str>)] $(#[$attribute])* $name($arguments),)*
@@ -170,7 +170,7 @@ plugin_commands! {
     Logs(Named<Logs>),
 }
 
-#[derive(Debug, clap::Subcommand)]
+#[derive(clap::Subcommand)]
 enum Snapshot {
     /// Download a snapshot from the member with the newest data
     ///
@@ -179,7 +179,7 @@ enum Snapshot {
 }
 
 // A doc comment would replace the help of each command.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Named<T: clap::Args> {
     /// The cluster
     name: String,
@@ -206,7 +206,7 @@ impl backup::in_pod::Args {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Status {
     /// The cluster
     name: Option<String>,
@@ -227,7 +227,7 @@ impl Status {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Ui {
     #[command(flatten)]
     port: ui::Args,
@@ -246,16 +246,17 @@ impl Ui {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Restart;
 
 impl ClusterCommand for Restart {
     async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
-        Request::Restart.carry_out(cluster).await
+        cluster.restart().await?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Plan;
 
 impl ClusterCommand for Plan {
@@ -277,7 +278,7 @@ impl ClusterCommand for Plan {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct Logs {
     /// The node, such as demo-1
     node: String,

@@ -16,9 +16,7 @@ pub(super) async fn print_clusters(
 ) -> Result<ExitCode> {
     let kubernetes = Kubernetes::connect(options).await?;
     let clusters = kubernetes.list(is_everywhere).await?;
-    if clusters.iter().any(|it| it.is_operator_ready == Some(false)) {
-        eprintln!("warning: {NO_OPERATOR}");
-    }
+    warn_of(clusters.iter().any(|it| it.is_operator_ready == Some(false)).then_some(NO_OPERATOR));
     let rows = clusters.iter().map(|ResourceReport { object, verdict, .. }| {
         let (status, metadata) = (object.status.clone().unwrap_or_default(), &object.metadata);
         [
@@ -45,9 +43,7 @@ pub(super) fn print_cluster(
     ResourceReport { object, verdict, .. }: &ResourceReport,
     output: OutputArg,
 ) -> Result<ExitCode> {
-    if let Some(why) = verdict.stale {
-        eprintln!("warning: {why}");
-    }
+    warn_of(verdict.stale);
     output.print(object, || status_lines(&object.status.clone().unwrap_or_default(), verdict))?;
     Ok(ExitCode::from(exit_code(verdict)))
 }

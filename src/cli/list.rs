@@ -15,7 +15,7 @@ use super::prelude::*;
 /// The paths of the homes are recorded in /var/lib/quorate/homes (root) or
 /// `$XDG_STATE_HOME/quorate/homes`, by default ~/.local/state/quorate/homes. `QUORATE_HOMES` names
 /// another directory for them.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate list\n  quorate list -o json | jq -r '.[].home'")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -72,7 +72,7 @@ impl From<KnownCluster> for ClusterRow {
     }
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let clusters: Vec<_> = known_clusters::find_all().into_iter().map(ClusterRow::from).collect();
     let rows = clusters.iter().map(|it| {
         let running = format!("{} of {}", it.running.len(), it.nodes.len().max(it.running.len()));
@@ -83,6 +83,5 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     args.output.print(&clusters, || match clusters.len() {
         0 => vec!["No cluster is known on this machine; start one with: quorate up".to_owned()],
         _ => table(["CLUSTER", "STATE", "RUNNING", "UP", "HOME"], rows),
-    })?;
-    Ok(ExitCode::SUCCESS)
+    })
 }

@@ -118,7 +118,7 @@ pub(super) fn print_warning(log: &LogSettings, text: &str) {
     if log.json {
         tracing::warn!("{text}");
     } else {
-        write_line(&format!("warning: {text}"));
+        eprintln!("warning: {text}");
     }
 }
 
@@ -127,7 +127,7 @@ pub(super) fn print_error(log: &LogSettings, text: &str) {
     if log.json {
         tracing::error!("{text}");
     } else {
-        write_line(&format!("error: {text}"));
+        eprintln!("error: {text}");
     }
 }
 
@@ -145,13 +145,9 @@ pub(super) fn log_exit(log: &LogSettings, exit: &Exit) {
     if let Some(queue) = QUEUE.get() {
         queue.drain(DRAIN_TIMEOUT);
     }
-    write_line(&Value::Object(line).to_string());
-}
-
-/// Writes a line to standard error.
-fn write_line(line: &str) {
-    // This fails if standard error is closed, and then the failure cannot be printed either.
-    let _ = writeln!(io::stderr(), "{line}");
+    // As one string, the line is not divided by the output of another process.
+    let line = Value::Object(line).to_string();
+    eprintln!("{line}");
 }
 
 /// Adds the fields that each of etcd's JSON log lines has: `level`, `ts`, `caller` and `msg`.

@@ -1,7 +1,6 @@
 //! etcdctl's flags and variables for TLS, a user and a password, which every command that takes
 //! endpoints has.
 
-use std::fmt;
 use std::io::{self, BufRead, IsTerminal, Read};
 
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
@@ -15,7 +14,7 @@ use crate::access::{Endpoints, Selector};
 /// How much of standard input is read for a password. bcrypt uses only the first 72 bytes.
 const MAX_PASSWORD_LINE_BYTES: u64 = 4096;
 
-// As in etcdctl, an empty value counts as none.
+// As in etcdctl, an empty value counts as none. This has no `Debug`, which would show the password.
 #[derive(clap::Args)]
 pub(super) struct LoginArgs {
     #[command(flatten)]
@@ -43,9 +42,7 @@ impl LoginArgs {
             [&self.user, &self.password].map(|it| it.as_deref().filter(|it| !it.is_empty()));
         Ok(Some(match (user, password) {
             (None, None) => return Ok(None),
-            (None, Some(_)) => {
-                refuse!("a password needs a user; add --user NAME");
-            }
+            (None, Some(_)) => refuse!("a password needs a user; add --user NAME"),
             (Some(user), Some(password)) => Credentials::new(user, password),
             (Some(user), None) => match user.split_once(':') {
                 Some((user, password)) => Credentials::new(user, password),
@@ -53,12 +50,6 @@ impl LoginArgs {
                 None => Credentials::new(user, read_password_line()?),
             },
         }))
-    }
-}
-
-impl fmt::Debug for LoginArgs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LoginArgs").finish_non_exhaustive()
     }
 }
 

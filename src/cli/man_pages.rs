@@ -3,15 +3,14 @@
 use super::prelude::*;
 
 /// Write a man page for each command
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(crate) struct Args {
     /// The directory for the pages, which is created
     dir: PathBuf,
 }
 
-pub(crate) fn run(Args { dir }: Args) -> Result<ExitCode> {
+pub(crate) fn run(Args { dir }: Args) -> Result<()> {
     std::fs::create_dir_all(&dir)
         .and_then(|()| clap_mangen::generate_to(super::clap_command(), &dir))
-        .with_context(|| format!("cannot write into {}", dir.display()))?;
-    Ok(ExitCode::SUCCESS)
+        .with_context(|| format!("cannot write into {}", dir.display()))
 }

@@ -65,7 +65,7 @@ mod verdicts;
 mod view;
 
 use std::ffi::OsString;
-use std::process::ExitCode;
+use std::process::{ExitCode, Termination};
 
 use clap::{Parser, Subcommand};
 use quorate_cluster::render::caller::ERROR_PREFIX;
@@ -97,7 +97,7 @@ pub(crate) const EXIT_HOME_LOCKED: u8 = 5;
 struct Failure(u8, String);
 
 /// The command line. The first line of its help is the description in `Cargo.toml`.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "quorate", version = VERSION, about, long_about = None, propagate_version = true)]
 #[command(
     after_help = "Start here:\n  quorate up                      three nodes on loopback\n  \
@@ -112,7 +112,8 @@ struct Cli {
 }
 
 /// Declares the commands, each below its heading in `quorate --help`. A command is a module with `Args` and
-/// `run`. In `module on Options`, its `Args` are a `ClusterCommand`, and these options name the cluster.
+/// `run`, which returns `()` or an exit code. In `module on Options`, its `Args` are a `ClusterCommand`, and
+/// these options name the cluster.
 macro_rules! commands {
     (@args $($module:ident)::+) => { $($module)::+::Args };
     (@args $($module:ident)::+, $options:ty) => { On<$($module)::+::Args, $options> };
@@ -121,7 +122,7 @@ macro_rules! commands {
     ($($heading:literal {
         $($(#[$attribute:meta])? $name:ident: $($module:ident)::+ $(on $options:ty)?),* $(,)?
     })*) => {
-        #[derive(Debug, Subcommand)]
+        #[derive(Subcommand)]
         enum Command {
             $($($(#[$attribute])? $name(commands!(@args $($module)::+ $(, $options)?)),)*)*
         }
@@ -132,7 +133,7 @@ macro_rules! commands {
 
             fn run(self) -> anyhow::Result<ExitCode> {
                 match self {
-                    $($(Command::$name(args) => commands!(@run $($module)::+ $(, $options)?)(args),)*)*
+                    $($(Command::$name(args) => commands!(@run $($module)::+ $(, $options)?)(args).map(Termination::report),)*)*
                 }
             }
         }
@@ -144,8 +145,8 @@ commands! {
     "See its state" { Status: status on AnyClusterArgs, Top: top, Ui: ui on AnyClusterArgs, List: list }
     "On several hosts" { Install: install, Apply: apply on HostHomeArg }
     "On Kubernetes" { Operator: operator, Kubectl: kubectl, Crd: crd }
-    "Repair" { Replace: replace, Recover: recover, Inspect: inspect, Aside: aside }
-    "Back up and restore" { Backup: backup, Snapshot: snapshot }
+    "Repair" { Replace: replace, Recover: recover, Inspect: inspect, #[command(subcommand)] Aside: aside }
+    "Back up and restore" { Backup: backup, #[command(subcommand)] Snapshot: snapshot }
     "Certificates" {
         Cert: cert on ClusterArg, CreateCa: create_ca, RotateCa: rotate_ca on ClusterArg, CheckCerts: check_certs,
     }
@@ -155,7 +156,7 @@ commands! {
     }
     "Run members yourself" { Node: node, Render: render, Convert: convert }
     "Other" {
-        Bench: bench,
+        #[command(subcommand)] Bench: bench,
         Completions: completions,
         #[command(hide = true)] AsMember: as_member,
         #[command(hide = true)] CopySelf: copy_self,

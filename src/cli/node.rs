@@ -35,7 +35,7 @@ use super::prelude::*;
 /// If a setting is given both as a flag and as a variable, the flag is used, with a warning. With a
 /// config file, etcd's other flags and the `ETCD_*` variables are ignored; the options below still
 /// apply.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 // etcd accepts flags with one dash, and clap would take `-heartbeat-interval 100` for its own flag
 // `-h`. So clap's help flags are disabled, and `--help` is defined below.
 #[command(after_help = AFTER_HELP, disable_help_flag = true)]

@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_cluster::spec::is_dns_subdomain;
 use quorate_io::StopSignals;
 use quorate_node::embedded::LogSettings;
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use crate::operator::{LeaseRef, Options, run as run_operator};
 /// each resource and its events say what the operator does and why. The API server is found as
 /// kubectl finds it (KUBECONFIG), or through the service account in a pod. Of several operators
 /// with the same Lease, only the one that holds it acts.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Args {
     /// Manage only the clusters of this namespace; can be given several times [default: all]
@@ -70,14 +71,10 @@ Examples:
 const MAX_DOMAIN_LENGTH: usize = 120;
 
 fn parse_cluster_domain(domain: &str) -> Result<String, String> {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-            && label.trim_matches('-') == label
-    };
+    let is_name = is_dns_subdomain(domain) && domain.split('.').all(|it| it.len() <= 63);
     // The address of the DNS server stands next to the domain in the kubelet's configuration.
     let is_address = domain.parse::<Ipv4Addr>().is_ok();
-    if domain.len() <= MAX_DOMAIN_LENGTH && domain.split('.').all(is_label) && !is_address {
+    if domain.len() <= MAX_DOMAIN_LENGTH && is_name && !is_address {
         return Ok(domain.to_owned());
     }
     Err(format!(
@@ -86,16 +83,14 @@ fn parse_cluster_domain(domain: &str) -> Result<String, String> {
     ))
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let lease = match (args.no_lease, args.lease_namespace) {
         (true, _) => None,
         (false, Some(namespace)) => Some(LeaseRef { namespace, name: args.lease_name }),
-        (false, None) => {
-            refuse!(
-                "--lease-namespace is not given and POD_NAMESPACE is not set: name the \
+        (false, None) => refuse!(
+            "--lease-namespace is not given and POD_NAMESPACE is not set: name the \
                         namespace of the Lease, or say --no-lease"
-            );
-        }
+        ),
     };
     logging::init(&LogSettings { json: args.log_format == "json", ..LogSettings::default() });
     let identity =
@@ -121,8 +116,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
             // This fails only if the operator has ended already, and then there is nothing to stop.
             let _ = stop.send(true);
         });
-        run_operator(options, stopped).await?;
-        anyhow::Ok(ExitCode::SUCCESS)
+        anyhow::Ok(run_operator(options, stopped).await?)
     })
 }
 

@@ -1,10 +1,13 @@
 //! The formats in which commands print their results, and the parts of their tables.
 
+use std::fmt::Display;
+
+use quorate_cluster::render::caller::WARNING_PREFIX;
 use quorate_cluster::yaml::to_yaml_text;
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct OutputArg {
+pub(crate) struct OutputArg {
     /// The output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub(super) output: OutputFormat,
@@ -38,6 +41,10 @@ impl OutputArg {
 
 pub(super) fn print_lines(lines: impl IntoIterator<Item = String>) {
     lines.into_iter().for_each(|line| println!("{line}"));
+}
+
+pub(super) fn warn_of(warnings: impl IntoIterator<Item: Display>) {
+    warnings.into_iter().for_each(|warning| eprintln!("{WARNING_PREFIX}{warning}"));
 }
 
 /// The lines of a table with aligned columns. A column without a heading and without any text is left out.

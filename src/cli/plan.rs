@@ -20,7 +20,7 @@ const MAX_STEPS: usize = 500;
 /// Reads the present state of the cluster, and simulates what `quorate up` would do if every step
 /// succeeded. Prints each step with its reason. The numbers beside it are the voters, the healthy
 /// voters, the size of a quorum, and how many voters may fail, each before and after the step.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  quorate plan -f cluster.yaml          what `up` would do with this \
     file\n  quorate plan -f five.yaml -o json"
@@ -66,7 +66,7 @@ impl PlanRow {
     }
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let (home, engine) = (args.home.home.as_deref(), args.engine.as_deref());
     let Preview { wanted, observed, platform } = block_on(preview(&args.file, home, engine))?;
     let steps = simulate(&wanted, &observed, MAX_STEPS).into_iter();
@@ -82,8 +82,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         lines = view::wrap_words("", text.split(' '), width.unwrap_or(usize::MAX));
         lines.push(String::new());
     }
-    args.output.print(&steps, || [lines, format_table(&steps, width)].concat())?;
-    Ok(ExitCode::SUCCESS)
+    args.output.print(&steps, || [lines, format_table(&steps, width)].concat())
 }
 
 /// The lines of a table with one row for each step. If they would be longer than `width`

@@ -12,7 +12,7 @@ use super::prelude::*;
 ///
 /// From then on the agents change nothing, and can be removed. The command names the private keys
 /// that stay on this host. Ctrl-C only stops the waiting.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate release\n  \
     quorate apply -f /etc/quorate/cluster.yaml   take the release back\n\n\
     Exit codes: 0 released · 1 failed · 2 refused, nothing changed · 4 no quorum answers")]

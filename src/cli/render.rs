@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
-use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
+use quorate_node::home::replace_file;
 
 use super::prelude::*;
 use crate::access::show_finding;
@@ -17,7 +17,7 @@ use crate::local::{cluster_file, null_fields};
 /// Writes the settings with which etcd starts on each host: its name, its URLs and the list of all
 /// members. Nothing is started and no host is contacted. A setting that the cluster file does not
 /// have is left out, so etcd uses its own default.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate render -f cluster.yaml                       all nodes, as environment files
   quorate render -f cluster.yaml --node etcd1          one node
@@ -67,7 +67,7 @@ enum RenderFormat {
     Systemd,
 }
 
-pub(crate) fn run(args: Args) -> Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<()> {
     let file = args.file.display().to_string();
     let loaded = cluster_file::read_spec(Some(&args.file))?;
     let cluster = &loaded.spec;
@@ -114,20 +114,13 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
                 .with_context(|| format!("cannot make the directory {}", dir.display()))?;
             for (node, extension, text) in all {
                 let path = dir.join(format!("{node}.{extension}"));
-                write_config(dir, &path, text)
-                    .with_context(|| format!("cannot write {}", path.display()))?;
+                replace_file(&path, text.as_bytes(), |it| {
+                    it.set_permissions(Permissions::from_mode(0o644))
+                })
+                .with_context(|| format!("cannot write {}", path.display()))?;
                 println!("wrote {}", path.display());
             }
         }
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The file is written under a temporary name, so that no other program reads a part of it.
-fn write_config(dir: &Path, path: &Path, text: &str) -> Result<()> {
-    let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
-    file.as_file().sync_all()?;
-    file.persist(path).map(drop).map_err(|it| it.error.into())
+    Ok(())
 }

@@ -3,7 +3,6 @@
 use super::ask::confirm;
 use super::cluster_args::ClusterArg;
 use super::prelude::*;
-use crate::access::Request;
 
 /// Replace a node's member, in the safe order
 ///
@@ -12,7 +11,7 @@ use crate::access::Request;
 /// lost, but only a limited number of times a day for each node; after this command it counts anew.
 ///
 /// Asks for confirmation if the member is healthy. The only voter of a cluster is never replaced.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate replace etcd2\n  quorate replace etcd2 -y --no-wait")]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -24,7 +23,7 @@ pub(crate) struct Args {
     no_wait: bool,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Choice {
     /// The node whose member is replaced
     node: String,
@@ -41,7 +40,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
 
 impl ClusterCommand for Choice {
     async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
-        let mut replacement = cluster.check_replacement(&self.node).await?;
+        let replacement = cluster.check_replacement(&self.node).await?;
         let question = format!(
             "The member of {} is healthy. Replace it in the cluster {}{} all the same?",
             self.node,
@@ -49,7 +48,7 @@ impl ClusterCommand for Choice {
             cluster.whereabouts()
         );
         confirm(self.yes || !replacement.is_healthy, &question)?;
-        replacement.waits = self.waits;
-        Request::Replace(replacement).carry_out(cluster).await
+        cluster.replace(replacement, self.waits).await?;
+        Ok(ExitCode::SUCCESS)
     }
 }

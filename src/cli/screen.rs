@@ -73,12 +73,7 @@ impl Screen {
             Event::MetricsNotServed(why) => self.show_state("warning", why.to_owned()),
             Event::Progress(text) => self.print_event(text),
             Event::Turn { turn, spec, statuses } => {
-                let members = member_views(&turn.seen, statuses);
-                self.show_turn(
-                    turn,
-                    &members,
-                    &admin_bundle_dir(spec, &ClusterHome::new(&self.home)),
-                );
+                self.show_turn(turn, spec, &member_views(&turn.seen, statuses));
             }
             Event::Problem(problem) => {
                 // One line with a prefix, so that nobody takes a remedy for a step that was taken.
@@ -109,15 +104,13 @@ impl Screen {
     }
 
     /// Prints what has changed in the state of TLS, the users and the backups.
-    fn show_services(
-        &mut self,
-        ServiceStatus { tls, auth, backup }: &ServiceStatus,
-        client_dir: &Path,
-    ) {
+    fn show_services(&mut self, services: &ServiceStatus, spec: &ClusterSpec) {
+        let ServiceStatus { tls, auth, backup } = services;
         if let Some(tls) = tls {
+            let client_dir = admin_bundle_dir(spec, &ClusterHome::new(&self.home));
             self.tls_variables = match tls.stage.client {
                 TlsMode::Disabled => String::new(),
-                _ => format!(" {}", etcdctl_variables(client_dir)),
+                _ => format!(" {}", etcdctl_variables(&client_dir)),
             };
             self.show_state("TLS", cert::describe_tls(tls));
         }
@@ -162,13 +155,12 @@ impl Screen {
         }
     }
 
-    /// Shows the result of a turn: prints an event for the step and updates the table. `client_dir` has
-    /// the certificate for etcdctl.
-    fn show_turn(&mut self, turn: &Turn, members: &[MemberView], client_dir: &Path) {
+    /// Shows the result of a turn: prints an event for the step and updates the table.
+    fn show_turn(&mut self, turn: &Turn, spec: &ClusterSpec, members: &[MemberView]) {
         for change in &turn.auth_changes {
             self.print_event(&change.to_string());
         }
-        self.show_services(&turn.report.services, client_dir);
+        self.show_services(&turn.report.services, spec);
         if let Platform::External(it) = &turn.report.platform {
             self.endpoints.clone_from(&it.endpoints);
             format!(" {}", it.variables).trim_end().clone_into(&mut self.tls_variables);

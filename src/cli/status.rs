@@ -25,7 +25,7 @@ use crate::access::{self, ClusterState, HomeReport, HostView, LastStatus, Member
 /// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
 ///
 /// With --endpoints or --kubeadm, it looks at any etcd for about a second, and writes nothing to it.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(
     after_help = "Exit codes: 0 healthy · 3 serves, but is degraded, is being changed or refuses \
     writes ·\n4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  quorate status\n  quorate status --kubeadm\n  \

@@ -49,7 +49,7 @@ use crate::local::run::{End, Event};
 ///
 /// Each node and its engine write their log to HOME/NODE/log. Once that file has 16 MiB, its end is
 /// moved to log.1 and the file starts empty again.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate up                                   three nodes on loopback\n  \
     quorate up -f cluster.yaml                   a cluster's file; `quorate init` writes one\n  \

@@ -66,19 +66,14 @@ pub(crate) fn wrap_words<'a>(
     width: usize,
 ) -> Vec<String> {
     let blank = " ".repeat(first.chars().count());
-    let mut lines = Vec::new();
-    let mut line = first.to_owned();
-    let mut is_begun = false;
+    let mut lines = Vec::<String>::new();
     for word in words {
-        if is_begun && line.chars().count() + 1 + word.chars().count() > width {
-            lines.push(std::mem::replace(&mut line, blank.clone()));
-        } else if is_begun {
-            line.push(' ');
+        match lines.last_mut() {
+            None => lines.push(format!("{first}{word}")),
+            Some(it) if it.chars().count() + word.chars().count() < width => it.extend([" ", word]),
+            Some(_) => lines.push(format!("{blank}{word}")),
         }
-        line.push_str(word);
-        is_begun = true;
     }
-    lines.push(line);
     lines
 }
 

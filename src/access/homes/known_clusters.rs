@@ -14,11 +14,10 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId};
 
-use super::{HOMES_DIR, next_command};
+use super::{HOMES_DIR, ask_for_home, next_command};
 use crate::access::{Progress, Result, refuse};
 use crate::external::is_care_home;
 use crate::hosts::is_host_home;
-use crate::local::BadInput;
 use crate::local::cluster_file::{LoadedSpec, canonical_file_path};
 use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
 use crate::local::home_hints;
@@ -264,8 +263,7 @@ pub(crate) fn find_home(
             let found = many.iter().map(|it| format!("{} in {}", it.name, it.home.dir().display()));
             let found = found.collect::<Vec<_>>().join(", ");
             let reason = format!("{name} may be a cluster that is there already: {found}");
-            let homes = many.iter().map(|it| it.home.dir()).chain([new_home.dir()]);
-            Err(ambiguous_home_error(&reason, homes))
+            Err(ask_for_home(&reason, many.iter().map(|it| &it.home).chain([&new_home])))
         }
     }
 }
@@ -296,9 +294,8 @@ pub(crate) fn refuse_copied_home(
     if is_named {
         return Ok(());
     }
-    let homes = std::iter::once(&own).chain(copies).map(|it| it.home.dir());
     let reason = format!("{} has two homes, one copied from the other", own.name);
-    Err(ambiguous_home_error(&reason, homes))
+    Err(ask_for_home(&reason, [&own].into_iter().chain(copies).map(|it| &it.home)))
 }
 
 /// Removes the hints that lead to copies of this home, so that later commands use this home without
@@ -322,16 +319,6 @@ fn copies_of<'a>(
     let is_copy = |it: &&KnownCluster| it.founding == founding && it.home.dir() != path;
     let copies = known.iter().filter(|_| founding.is_some()).filter(is_copy).collect();
     (this_cluster, copies)
-}
-
-/// The error that asks the user to name one of these homes with `--home`. It begins with `reason`.
-fn ambiguous_home_error<'a>(
-    reason: &str,
-    homes: impl Iterator<Item = &'a Path>,
-) -> crate::access::AccessError {
-    let options: Vec<_> =
-        homes.map(|it| format!("--home {}", next_command::shell_quote(it))).collect();
-    BadInput(format!("{reason}; say which home is meant: {}", options.join(", or "))).into()
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ pub(crate) mod set_aside;
 use std::path::{Path, PathBuf};
 
 use self::known_clusters::KnownCluster;
-use super::{HomeSelector, Intent, Result, causing, refuse};
+use self::next_command::shell_quote;
+use super::{AccessError, BadInput, HomeSelector, Intent, Result, causing, refuse};
 use crate::external::{self, is_care_home};
 use crate::hosts::is_host_home;
-use crate::local::BadInput;
 use crate::local::cluster_file::{
     DEFAULT_CLUSTER_NAME, LoadedSpec, canonical_file_path, read_spec,
 };
@@ -117,8 +117,13 @@ impl HomeSelector {
                 "no cluster lives below ./{HOMES_DIR}: start one with `quorate up`, or name its \
                  home with --home; `status`, `top` and `ui` also take --endpoints or --kubeadm"
             ),
-            [] => Err(ambiguous_cluster_error("no cluster belongs to this folder", &known)),
-            _ => Err(ambiguous_cluster_error("several clusters live here", selected)),
+            [] => Err(ask_for_home(
+                "no cluster belongs to this folder",
+                known.iter().map(|it| &it.home),
+            )),
+            _ => {
+                Err(ask_for_home("several clusters live here", selected.iter().map(|it| &it.home)))
+            }
         }
     }
 }
@@ -129,31 +134,24 @@ fn find_home_of_file(file: &Path, known: &[KnownCluster]) -> Result<ClusterHome>
     let (loaded, path) = (read_spec(Some(file))?, canonical_file_path(file));
     let of_spec = find_home_of_spec(None, &loaded)?;
     let has_file = |it: &&KnownCluster| it.invocation.file.as_ref() == Some(&path);
-    let started: Vec<_> =
-        known.iter().filter(has_file).filter(|it| it.name == loaded.spec.metadata.name).collect();
+    let started = known.iter().filter(has_file).filter(|it| it.name == loaded.spec.metadata.name);
+    let started: Vec<_> = started.map(|it| &it.home).collect();
     // A file with addresses says itself which cluster it means.
-    if !loaded.spec.needs_ports()
-        || started.iter().any(|it| it.home.dir() == real_path(of_spec.dir()))
-    {
+    if !loaded.spec.needs_ports() || started.iter().any(|it| it.dir() == real_path(of_spec.dir())) {
         return Ok(of_spec);
     }
     match started[..] {
         [] => Ok(of_spec),
-        [one] => Ok(one.home.clone()),
-        _ => Err(ambiguous_cluster_error("several clusters were started with this file", started)),
+        [one] => Ok(one.clone()),
+        _ => Err(ask_for_home("several clusters were started with this file", started.into_iter())),
     }
 }
 
-/// The error that asks the user to name one of these clusters with `--home`. It begins with
-/// `reason`, such as "several clusters live here".
-fn ambiguous_cluster_error<'a>(
-    reason: &str,
-    clusters: impl IntoIterator<Item = &'a KnownCluster>,
-) -> crate::access::AccessError {
-    let homes = clusters.into_iter().map(|it| next_command::shell_quote(it.home.dir()));
-    let homes = homes.collect::<Vec<_>>().join(", ");
-    BadInput(format!("{reason}; name one with --home, as `quorate list` shows them: {homes}"))
-        .into()
+/// The error that asks the user to name one of these homes with `--home`. It begins with `reason`, such
+/// as "several clusters live here".
+fn ask_for_home<'a>(reason: &str, homes: impl Iterator<Item = &'a ClusterHome>) -> AccessError {
+    let options: Vec<_> = homes.map(|it| format!("--home {}", shell_quote(it.dir()))).collect();
+    BadInput(format!("{reason}; say which home is meant: {}", options.join(", or "))).into()
 }
 
 /// The home with this path, which is made absolute. The directory may be missing.

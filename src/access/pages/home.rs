@@ -22,15 +22,11 @@ const MAX_PLANNED_STEPS: usize = 12;
 const OBSERVER_LIFETIME: Duration = Duration::from_secs(10);
 
 pub(crate) struct HomeSource {
-    home: ClusterHome,
-    last_observer: Option<(Observer, Moment)>,
+    pub(super) home: ClusterHome,
+    pub(super) last_observer: Option<(Observer, Moment)>,
 }
 
 impl HomeSource {
-    pub(super) fn new(home: ClusterHome) -> HomeSource {
-        HomeSource { home, last_observer: None }
-    }
-
     pub(super) async fn observe(&mut self) -> Result<ClusterPage> {
         let (home, now) = (&self.home, Clock.monotonic());
         let Some(record) = home.read_record()? else { refuse!("the cluster's home is gone") };

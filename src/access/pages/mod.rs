@@ -29,7 +29,10 @@ impl Cluster {
     pub(crate) async fn pages(&self) -> Result<Pages> {
         match self {
             Cluster::Machine(home) | Cluster::Hosts(home) => {
-                Ok(Pages::Home(Box::new(HomeSource::new(home.files.clone()))))
+                Ok(Pages::Home(Box::new(HomeSource {
+                    home: home.files.clone(),
+                    last_observer: None,
+                })))
             }
             Cluster::Kubernetes(resource) => resource.kubernetes.pages(true).await,
             Cluster::External(home) => {
@@ -83,13 +86,7 @@ pub(crate) fn page_json(
     object: &crate::operator::resource::ClusterObject,
     sighting: &crate::operator::status::Sighting<'_>,
 ) -> serde_json::Value {
-    let verdict = super::Verdict::of(object, sighting);
-    let (object, is_operator_ready) = (object.clone(), sighting.is_operator_ready);
-    serde_json::json!(kubernetes::describe(super::ResourceReport {
-        object,
-        verdict,
-        is_operator_ready
-    }))
+    serde_json::json!(kubernetes::describe(super::ResourceReport::new(object.clone(), sighting)))
 }
 
 /// What the browser gets of these problems, on any platform.

@@ -20,10 +20,7 @@ use serde::Serialize;
 pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
 #[cfg(test)]
 pub(crate) use self::ways::describe_ways;
-use super::{
-    Cluster, Home, NO_RECONCILER, NOT_OURS, Resource, Result, Unsupported, bail, causing, refuse,
-    tell,
-};
+use super::{Cluster, Home, Resource, Result, Unsupported, bail, causing, refuse, tell};
 use crate::hosts::RecoveryRequest;
 use crate::local::SALVAGE_REPORT_FILE;
 use crate::local::home::ClusterHome;
@@ -112,8 +109,7 @@ impl Cluster {
     pub(crate) async fn survey(&self, wish: &Wish) -> Result<Answer> {
         match self {
             Cluster::Hosts(home) => Box::pin(hosts::survey(home, wish)).await,
-            Cluster::External(_) => bail!(NOT_OURS),
-            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            Cluster::External(_) | Cluster::Endpoints(_) => bail!(self.unmanaged()),
             _ if wish.join.is_some() => bail!(Unsupported {
                 why: "--join is for one of several hosts",
                 way: "here all nodes join by themselves",
@@ -130,7 +126,7 @@ impl Cluster {
 
 impl Recovery {
     /// Hands the request over, and waits until a quorum of the new cluster answers.
-    pub(super) async fn carry_out(self) -> Result<()> {
+    pub(crate) async fn carry_out(self) -> Result<()> {
         match self {
             Recovery::Machine(home, choice) => machine::recover(&home, choice).await,
             Recovery::Hosts(home, request) => hosts::recover(&home, &request).await,

@@ -16,7 +16,7 @@ use crate::cli::given_options::GivenOptions;
 use crate::cli::login_args::LoginArgs;
 use crate::cli::prelude::*;
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(next_help_heading = "Store")]
 pub(super) struct StoreArgs {
     #[command(flatten)]
@@ -110,7 +110,7 @@ impl StoreArgs {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(next_help_heading = "Cluster")]
 pub(super) struct SourceArgs {
     #[command(flatten)]
@@ -316,7 +316,7 @@ impl TimelineArgs {
     }
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct KeyArgs {
     /// The key
     #[arg(value_name = "KEY")]

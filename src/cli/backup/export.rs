@@ -4,7 +4,6 @@ use std::io::{self, Seek};
 
 use quorate_backup::setting::AT;
 use quorate_backup::{Point, Reader, Timeline};
-use quorate_cluster::render::caller::WARNING_PREFIX;
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
 use super::{print_reach, print_warnings, run_interruptibly};
@@ -18,7 +17,7 @@ pub(super) const TO_STDOUT_FLAG: &str = "to-stdout";
 ///
 /// Needs no cluster. `quorate snapshot restore` and `etcdutl snapshot restore` make a new cluster
 /// from the file. It is not encrypted, and only its owner can read it.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Args {
     /// The file to write
     file: PathBuf,
@@ -84,10 +83,10 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     })?;
     if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
         let [bytes, quota] = [bytes, quota].map(human_bytes);
-        eprintln!(
-            "{WARNING_PREFIX}the file has {bytes}, so a cluster with a quota of {quota} may refuse \
-             writes; raise its quota-backend-bytes"
-        );
+        warn_of([format!(
+            "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise its \
+             quota-backend-bytes"
+        )]);
     }
     if let Some(output) = output {
         finish(output, &origin, revision)?;

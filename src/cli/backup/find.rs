@@ -16,7 +16,7 @@ use crate::cli::prelude::*;
 /// Reads all archived changes of the cluster. Changes that are only in a full backup have no time.
 /// To undo a change, give the revision before it to `quorate backup get --at`. For a deletion, use
 /// `quorate backup undelete`.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     keys: KeyArgs,

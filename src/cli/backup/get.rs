@@ -15,7 +15,7 @@ use crate::cli::prelude::*;
 /// With --put, the keys that the cluster lacks are written to it, in the order of their
 /// creation. Nothing is deleted, and the command can be repeated. For a deleted prefix or Kubernetes
 /// namespace, use `quorate backup undelete`.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate backup get --store /srv/backups --prefix /app/ --at \"10m ago\"
   quorate backup get --store /srv/backups --prefix /app/ --at 4710 --put --endpoints HOST:2379")]
@@ -60,7 +60,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         );
         if let Some(source) = &source {
             let destination = Destination::of(source)?;
-            print_warnings(bar, reader.wait_for_job(&destination)?.as_slice());
+            print_warnings(bar, reader.wait_for_job(&destination)?);
             return put_keys(&destination, &keys, revision, args.overwrite, bar);
         }
         bar.finish_and_clear();
@@ -93,7 +93,7 @@ fn put_keys(
         };
         count.update(|it| it + 1);
         let warning = reason.map(|it| format!("left out {}, because {it}", printable_line(key)));
-        print_warnings(bar, warning.as_slice());
+        print_warnings(bar, warning);
         bar.set_message(format!("wrote {} of {total} keys", written.get()));
     };
     let to_write = destination.compare(keys.in_order_of_creation()).filter(|state| {

@@ -11,7 +11,7 @@ use crate::cli::prelude::*;
 ///
 /// Needs no key and no cluster. It looks only at names and sizes; `quorate backup verify` checks
 /// the content. The exit code is 3 if something is damaged or missing, or if there is no backup.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
     output: OutputArg,

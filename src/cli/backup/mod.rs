@@ -13,12 +13,13 @@ mod undelete;
 mod verify;
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::os::unix::process::{CommandExt, parent_id};
 
 use indicatif::ProgressBar;
 use quorate_backup::setting::set_caller;
 use quorate_backup::{BackupError, Catalog};
-use quorate_cluster::render::caller::{Caller, WARNING_PREFIX};
+use quorate_cluster::render::caller::Caller;
 use quorate_io::StopSignals;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -26,14 +27,14 @@ pub(super) use self::args::ScratchGuard;
 use super::EXIT_HOME_LOCKED;
 use super::prelude::*;
 pub(super) use crate::access::OWN_PROGRAM;
-use crate::access::{BackupCall, HomeSelector};
+use crate::access::{BackupCall, HomeSelector, own_program};
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
 /// Works with Quorate and with etcd. A job stores snapshots, called full backups, and every change
 /// in between, in S3, GCS, Azure or a directory. `quorate up` and the operator run it for a cluster
 /// whose spec has `backup`. In the directory of such a cluster, the commands need no --store.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 done · 1 failed · 2 bad input, such as a wrong key · \
 3 done in part · 5 another job runs
 
@@ -48,7 +49,7 @@ pub(crate) struct Args {
     command: Box<Command>,
 }
 
-#[derive(Debug, clap::Subcommand)]
+#[derive(clap::Subcommand)]
 enum Command {
     Run(run::Args),
     Now(now::Args),
@@ -146,7 +147,7 @@ fn find_caller() -> Option<Caller> {
 fn run_as_child(parent: u32, arguments: &[String]) -> Result<ExitCode> {
     set_parent_process_death_signal(Some(Signal::TERM))?;
     ensure!(parent_id() == parent, "the parent process has ended");
-    Err(std::process::Command::new(OWN_PROGRAM).arg0("quorate").args(arguments).exec().into())
+    Err(own_program(arguments).exec().into())
 }
 
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -179,10 +180,8 @@ async fn log_progress(bar: &ProgressBar) -> Infallible {
     }
 }
 
-pub(super) fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
-    for warning in warnings {
-        bar.suspend(|| eprintln!("{WARNING_PREFIX}{warning}"));
-    }
+pub(super) fn print_warnings(bar: &ProgressBar, warnings: impl IntoIterator<Item: Display>) {
+    warnings.into_iter().for_each(|it| bar.suspend(|| warn_of([it])));
 }
 
 /// Says how far the backups reach. That goes to standard error, because scripts read the keys.

@@ -10,7 +10,7 @@ use crate::cli::prelude::*;
 ///
 /// The full backup begins after this command, even if another one is under way. The request goes
 /// through the store, so the job may run on any machine. Needs no key.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate backup now
   kubectl quorate backup now NAME")]

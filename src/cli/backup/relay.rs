@@ -5,15 +5,14 @@
 //! and a last one has the exit code. The relay in the pod ends only when its standard input does.
 
 use std::io::{self, Read, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::OWN_PROGRAM;
+use super::own_program;
 use crate::cli::prelude::*;
 
 const MAX_FRAME_BYTES: u16 = u16::MAX;
@@ -23,13 +22,7 @@ const STOP_POLLS: usize = 150;
 
 /// Runs `quorate` with these arguments, in the pod.
 pub(super) fn send(arguments: &[String]) -> Result<ExitCode> {
-    let mut command = Command::new(OWN_PROGRAM);
-    let mut child = command
-        .arg0("quorate")
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()?;
+    let mut child = own_program(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let mut output = child.stdout.take().context("the command has no pipe")?;
     let child = Arc::new(Mutex::new(child));
     let running = Arc::clone(&child);

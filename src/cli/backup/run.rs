@@ -1,7 +1,6 @@
 //! The command `quorate backup run`, which is the backup job.
 
 use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::sync::Arc;
 
 use clap::value_parser;
@@ -14,8 +13,8 @@ use quorate_io::clock::Clock;
 use quorate_node::embedded::LogSettings;
 use quorate_node::listen_urls;
 
-use super::OWN_PROGRAM;
 use super::args::{SourceArgs, StoreArgs};
+use super::{OWN_PROGRAM, own_program};
 use crate::cli::logging;
 use crate::cli::prelude::*;
 
@@ -27,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Takes a full backup at once and then on a schedule, stores every change in between, deletes
 /// expired backups, and proves in drills that the backups can be restored. Run one job for each
 /// cluster.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Example:
   age-keygen -o backup.key
   quorate backup run --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379 \\
@@ -138,5 +137,5 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     }
     tracing::info!("the identity file has changed; starting again");
     drop(scratch);
-    Err(Command::new(OWN_PROGRAM).arg0("quorate").args(std::env::args_os().skip(1)).exec().into())
+    Err(own_program(std::env::args_os().skip(1)).exec().into())
 }

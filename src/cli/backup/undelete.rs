@@ -23,7 +23,7 @@ const SHORT_LIST_KEYS: usize = 10;
 ///
 /// Before it writes objects of Kubernetes, stop every kube-controller-manager. The command checks
 /// that, which takes 20 seconds.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("target").required(true))]
 #[command(after_help = "Exit codes: 0 done · 1 failed · 2 bad input, such as a wrong moment · \
 3 written, but something did not return
@@ -77,16 +77,16 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         undelete.check()?;
         match destination.find_write_obstacle() {
             Some(why) if args.put => bail!("nothing was written, because {why}"),
-            Some(why) => print_warnings(bar, &[format!("nothing can be written yet: {why}")]),
+            Some(why) => print_warnings(bar, [format!("nothing can be written yet: {why}")]),
             None => {}
         }
         let timelines = args.timelines.or_cluster_of(Some(&source))?;
         let (catalog, warning) = timelines.catalog_for_undelete(&archive, args.at)?;
-        print_warnings(bar, warning.as_slice());
+        print_warnings(bar, warning);
         let progress = &|it: String| bar.set_message(it);
         let mut reader = Reader { archive: &archive, catalog, progress };
         let outdated = timelines.outdated_warning(&reader, args.at.unwrap_or(Point::Latest))?;
-        print_warnings(bar, outdated.as_slice());
+        print_warnings(bar, outdated);
         // What `latest` stands for is read first, because the job may store the deletion meanwhile.
         let at = args.at.map(|it| match it {
             Point::Latest => Point::Revision(reader.catalog.last_revision()),
@@ -94,7 +94,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         });
         let lag = reader.wait_for_job(destination)?;
         print_reach(bar, &reader.catalog);
-        print_warnings(bar, lag.as_slice());
+        print_warnings(bar, &lag);
         let point = if let Some(point) = at {
             point
         } else {

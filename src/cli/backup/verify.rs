@@ -11,7 +11,7 @@ use crate::cli::prelude::*;
 ///
 /// Runs the job's drill now, on the newest timeline. It starts a temporary member on this machine,
 /// and changes nothing in the store or the cluster. Without --endpoints, nothing is compared.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 good · 1 damaged, different or failed · 2 bad input · \
                         3 restored, but the cluster gave no hash")]
 pub(super) struct Args {
@@ -38,9 +38,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         Ok(Drill { reader, source, program: Path::new(OWN_PROGRAM) }.run()?)
     })?;
     args.output.print(&report, || describe(&report))?;
-    if let Some(warning) = &report.warning {
-        eprintln!("warning: {warning}");
-    }
+    warn_of(&report.warning);
     if let Some(failure) = report.failure() {
         bail!("the drill has failed: {failure}");
     }

@@ -20,7 +20,7 @@ use crate::cli::prelude::*;
 pub(super) const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 
 /// Write keys, one with each call
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate bench put --total 1000                       one client, one after the other
   quorate bench put --clients 100 --duration 30s --warm-up 2s
@@ -28,7 +28,7 @@ pub(super) const PUT_PATH: &str = "/etcdserverpb.KV/Put";
   quorate bench put --clients 50 --rate 500 --duration 1m        latency at a fixed rate
   quorate bench put --clients 300 --connections 3 \\
     --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379")]
-pub(super) struct PutArgs {
+pub(crate) struct PutArgs {
     #[command(flatten)]
     common: CommonArgs,
     #[command(flatten)]
@@ -39,13 +39,13 @@ pub(super) struct PutArgs {
 ///
 /// Reads keys that `quorate bench put` has written before with the same prefix and key size. Some
 /// of the keys may not exist; the report says how many were found.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate bench put --sequential --total 100000 --clients 100    first, so that there is something
   quorate bench range --clients 100 --duration 30s               a quorum's answer (linearizable)
   quorate bench range --clients 100 --duration 30s --serializable
   quorate bench range --limit 500 --total 1000                   pages of 500 keys")]
-pub(super) struct RangeArgs {
+pub(crate) struct RangeArgs {
     #[command(flatten)]
     common: CommonArgs,
     /// Let the member answer without its peers; the result may be outdated
@@ -62,11 +62,11 @@ pub(super) struct RangeArgs {
 }
 
 /// Write several keys in one transaction
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate bench txn --ops 8 --clients 10 --total 5000
   quorate bench txn --ops 128 --value-size 1KiB      etcd's own limit is 128 (--max-txn-ops)")]
-pub(super) struct TxnArgs {
+pub(crate) struct TxnArgs {
     #[command(flatten)]
     common: CommonArgs,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(super) struct TxnArgs {
     ops: u64,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 struct CommonArgs {
     #[command(flatten)]
     options: Options,

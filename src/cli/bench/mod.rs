@@ -23,7 +23,7 @@ use super::prelude::*;
 /// higher throughput, and also a higher latency. Results can be compared only if the numbers of
 /// clients and connections are the same. With --rate, the throughput is fixed, and the latency is
 /// the one that users would notice at that rate. Use a warm-up in every case.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Subcommand)]
 #[command(after_help = "Examples:
   quorate bench put                                    10,000 keys, one client
   quorate bench put --clients 100 --duration 30s --warm-up 2s
@@ -41,14 +41,7 @@ Ctrl-C ends a load early; what was measured is printed all the same.
 
 Exit codes: 0 every operation succeeded · 1 failed · 2 bad input, nothing was sent · \
 3 some operations failed · 4 none succeeded, or no connection")]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: LoadCommand,
-}
-
-/// The kinds of load, each with its options.
-#[derive(Debug, clap::Subcommand)]
-enum LoadCommand {
+pub(crate) enum Args {
     Put(kv::PutArgs),
     Range(kv::RangeArgs),
     Txn(kv::TxnArgs),
@@ -56,10 +49,10 @@ enum LoadCommand {
 }
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
-        LoadCommand::Put(args) => block_on(kv::run_put(args)),
-        LoadCommand::Range(args) => block_on(kv::run_range(args)),
-        LoadCommand::Txn(args) => block_on(kv::run_txn(args)),
-        LoadCommand::Watch(args) => block_on(watch::run(args)),
+    match args {
+        Args::Put(args) => block_on(kv::run_put(args)),
+        Args::Range(args) => block_on(kv::run_range(args)),
+        Args::Txn(args) => block_on(kv::run_txn(args)),
+        Args::Watch(args) => block_on(watch::run(args)),
     }
 }

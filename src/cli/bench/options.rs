@@ -12,7 +12,7 @@ use crate::cli::prelude::*;
 const MAX_VALUE_BYTES: usize = 32 << 20;
 const MAX_KEY_BYTES: usize = 64 << 10;
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Options {
     #[command(flatten, next_help_heading = "Target")]
     pub(super) target: TargetOptions,
@@ -24,7 +24,7 @@ pub(super) struct Options {
     pub(super) output: OutputArg,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct TargetOptions {
     /// The client URLs of the members to load, which may run Quorate's engine or etcd
     #[arg(long, value_name = "URL,..", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]

@@ -43,7 +43,7 @@ const MAX_FAILED_ROUNDS: u32 = 3;
 /// Reports the times from sending the put until the first watcher, each watcher and the last
 /// watcher received the event, and until the put was acknowledged. The puts use a connection of
 /// their own, so that their responses do not have to wait behind events.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate bench watch --watchers 1000                 one key, 1000 streams, 1 connection
   quorate bench watch --watchers 1000 --streams 10    100 watches a stream
@@ -52,7 +52,7 @@ const MAX_FAILED_ROUNDS: u32 = 3;
 
 In JSON, latencyMs is the time of the last watcher; the others are in eachWatcherMs, firstWatcherMs
 and acknowledgedMs.")]
-pub(super) struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
     /// The number of watchers

@@ -13,7 +13,7 @@ use crate::cli::snapshot::OutputFile;
 ///
 /// The cluster refuses all writes, reads and lease renewals from then on, also after a restart. So the file
 /// has every acknowledged write. The command can be repeated.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate hand-over final.db\n  quorate hand-over --undo")]
 pub(crate) struct Args {
     /// The file to write

@@ -10,7 +10,7 @@ use crate::cli::prelude::*;
 ///
 /// Compares the hashes, stops all writes to the source with the alarm CORRUPT, and copies the last changes.
 /// Revisions, leases and users stay the same. If a check fails or 5 s pass, the source serves on.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(
     after_help = "Exit codes: 0 promoted, or no obstacle · 3 not promoted · 1 outcome unknown, or declined · 2 bad input
 

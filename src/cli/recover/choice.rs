@@ -8,7 +8,7 @@ use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
 use crate::access::recovery::Wish;
 use crate::cli::prelude::*;
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
 #[command(mut_arg("output", |it| it.help("The output format of what is left")))]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]

@@ -7,8 +7,8 @@ pub(super) use self::choice::ChoiceArgs;
 use self::choice::{describe_loss, node_table};
 use super::ask::{confirm, confirm_by_name};
 use super::prelude::*;
+use crate::access::HomeSelector;
 use crate::access::recovery::{Answer, Confirmation, Survey};
-use crate::access::{HomeSelector, Request};
 
 /// Make a new cluster of what is left after a lost quorum
 ///
@@ -18,7 +18,7 @@ use crate::access::{HomeSelector, Request};
 /// With --from or --from-backup, that data becomes a cluster of one member with a new cluster ID,
 /// and the other nodes join it as new members. Later writes are gone. The former data is set aside,
 /// so the disk needs room for copies. `quorate up` does the work, and has to run.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate recover                                   look, and change nothing\n  \
     quorate recover --from etcd1 --lost etcd2,etcd3   of several hosts, on that of etcd1\n  \
@@ -63,7 +63,8 @@ impl ClusterCommand for ChoiceArgs {
         };
         print_lines(node_table(&proposal.nodes).into_iter().chain(proposal.loss));
         ask(cluster, proposal.confirmation, self.yes)?;
-        Request::Recover(proposal.recovery).carry_out(cluster).await
+        Box::pin(proposal.recovery.carry_out()).await?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 

@@ -23,11 +23,11 @@ use crate::local::with_causes;
 ///
 /// If the store is damaged, --salvage saves each key whose current value is known, and lists the
 /// keys that are affected. The history is then compacted, and the revision is raised a little.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate snapshot extract /var/lib/etcd/etcd1 rescued.db\n  \
     quorate snapshot extract /var/lib/etcd/etcd1 rescued.db --salvage -o json > affected.json")]
-pub(super) struct Args {
+pub(crate) struct Args {
     /// The member's data directory
     pub(super) data_dir: PathBuf,
     /// The file to write
@@ -98,9 +98,7 @@ fn extract_embedded(
     bar.set_message("reading the data");
     let dir = scratch.dir()?;
     let member = block_on(NodeHome::new(dir.path()).open_stopped_member(&args.data_dir))?;
-    if member.has_corrupt_alarm() {
-        print_warnings(bar, &[LOST_ALARM_WARNING.to_owned()]);
-    }
+    print_warnings(bar, member.has_corrupt_alarm().then_some(LOST_ALARM_WARNING));
     bar.set_message("writing the snapshot file");
     let revision = member.revision();
     let raised = raised_revision(revision, args.bump_revision)?;
@@ -126,7 +124,7 @@ fn extract_upstream(
     ];
     bar.set_message("starting a member from the copy");
     let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
-    print_warnings(bar, &member.find_losses());
+    print_warnings(bar, member.find_losses());
     bar.set_message("writing the snapshot file");
     Ok(member.save_snapshot(scratch, output, args.bump_revision)?)
 }

@@ -21,7 +21,7 @@ pub(super) use self::save::parse_timeout;
 ///
 /// A snapshot has all keys with their history, and all leases. The files are those of etcdctl and
 /// etcdutl, so they also move data from etcd to Quorate and back.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Subcommand)]
 #[command(
     after_help = "Exit codes: 0 done · 1 failed or interrupted · 2 bad input, such as a damaged file
 
@@ -32,13 +32,7 @@ Examples:
   quorate snapshot restore backup.db --data-dir restored
   quorate node --data-dir restored"
 )]
-pub(crate) struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum Command {
+pub(crate) enum Args {
     Save(save::Args),
     Extract(extract::Args),
     Status(status::Args),
@@ -46,11 +40,11 @@ enum Command {
 }
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
-    match args.command {
-        Command::Save(args) => return save::run(args),
-        Command::Extract(args) => return super::backup::run_blocking(|| extract::run(args)),
-        Command::Status(args) => status::run(args)?,
-        Command::Restore(args) => build_runtime()?.block_on(restore::run(args))?,
+    match args {
+        Args::Save(args) => return save::run(args),
+        Args::Extract(args) => return super::backup::run_blocking(|| extract::run(args)),
+        Args::Status(args) => status::run(args)?,
+        Args::Restore(args) => build_runtime()?.block_on(restore::run(args))?,
     }
     Ok(ExitCode::SUCCESS)
 }

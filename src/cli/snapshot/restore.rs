@@ -16,13 +16,13 @@ use crate::cli::prelude::*;
 /// Takes a snapshot of Quorate or of etcd, and the flags of `etcdutl snapshot restore`. Run it once
 /// for each member, with the same file, initial cluster and token. Then start each member with
 /// `quorate node`. The data is for Quorate's own engine; for an upstream etcd, use etcdutl.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore backup.db --data-dir restored
   quorate snapshot restore backup.db --name a --data-dir /var/lib/etcd/a \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
     --initial-cluster-token restore-1 --bump-revision 1000000000 --mark-compacted")]
-pub(super) struct Args {
+pub(crate) struct Args {
     /// The snapshot file
     file: PathBuf,
     /// The name of this member [default: default]

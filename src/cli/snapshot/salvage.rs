@@ -104,9 +104,7 @@ pub(super) fn run(args: Args) -> Result<()> {
                 data_dir.display()
             );
         }
-        if salvage.has_corrupt_alarm {
-            print_warnings(bar, &[LOST_ALARM_WARNING.to_owned()]);
-        }
+        print_warnings(bar, salvage.has_corrupt_alarm.then_some(LOST_ALARM_WARNING));
         bar.set_message("writing the snapshot file");
         let revision = salvage.snapshot.revision();
         let written = salvage.snapshot.write_file(&mut &first_output, FileFormat::Etcd);

@@ -20,10 +20,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 ///
 /// Works with Quorate and with etcd, also without a quorum. The file is checked before it replaces
 /// one with the same name, and only its owner can read it.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(mut_arg("file", |it| it.value_name("CLUSTER-FILE")))]
 #[command(mut_arg("home", |it| it.help("The home of a cluster of `quorate up`; names the cluster instead of --endpoints")))]
-pub(super) struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     given: GivenOptions,
     /// Client URLs of members. The one with the newest data sends the snapshot
@@ -40,7 +40,7 @@ pub(super) struct Args {
     login: LoginArgs,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(in crate::cli) struct Choice {
     /// The file to write
     #[arg(value_name = "FILE")]
@@ -125,13 +125,9 @@ async fn choose_member<'a>(members: &'a Members, cluster: Option<&str>) -> Resul
         ensure!(is_meant, "another cluster answers at {url}");
         Ok(Candidate { name, url, status })
     }));
-    let (mut candidates, mut failures) = (Vec::new(), Vec::<anyhow::Error>::new());
-    for answer in answers.await {
-        match answer {
-            Ok(candidate) => candidates.push(candidate),
-            Err(error) => failures.push(error),
-        }
-    }
+    let mut failures = Vec::<anyhow::Error>::new();
+    let answers = answers.await.into_iter();
+    let candidates: Vec<_> = answers.flat_map(|it| it.map_err(|it| failures.push(it))).collect();
     // A learner of etcd refuses to send a snapshot.
     let has_voter =
         candidates.iter().any(|it| it.status.role == Role::Voter && it.status.leader.is_some());

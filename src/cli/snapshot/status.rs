@@ -10,8 +10,8 @@ use crate::cli::prelude::*;
 /// Check a snapshot file, and show its revision, keys and leases
 ///
 /// Reads every record and verifies the checksum. The hash is the one that etcdutl shows.
-#[derive(Debug, clap::Args)]
-pub(super) struct Args {
+#[derive(clap::Args)]
+pub(crate) struct Args {
     /// The snapshot file
     file: PathBuf,
     /// The output format

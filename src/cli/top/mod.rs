@@ -41,7 +41,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// If no option names a cluster, it takes the variable with etcdctl's endpoints, else the cluster of this
 /// machine, else 127.0.0.1:2379.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(
     after_help = "Exit codes: 0 complete · 3 something is not counted, as a warning says · 1 failed \
     ·\n2 bad input\n\nExamples:\n  quorate top\n  quorate top /registry/events/\n  quorate top --separators :\n  \
@@ -59,7 +59,7 @@ pub(crate) struct Args {
 }
 
 /// The options that the kubectl plugin has too.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(super) struct Choice {
     /// Show only keys that begin with this, in more detail. Write a backslash as \\, and any byte as \xNN
     prefix: Option<OsString>,
@@ -140,9 +140,7 @@ impl Choice {
 
     fn print_once(&self, report: &Report, layout: Layout) -> Result<ExitCode> {
         OutputArg { output: self.output }.print(report, || table::lines(report, layout, None))?;
-        for warning in &report.warnings {
-            eprintln!("warning: {warning}");
-        }
+        warn_of(&report.warnings);
         Ok(if report.warnings.is_empty() { ExitCode::SUCCESS } else { EXIT_DEGRADED.into() })
     }
 }

@@ -10,7 +10,7 @@ use super::prelude::*;
 ///
 /// Shows what needs a person, the members, the step under way, past steps, backups, certificates and
 /// load. The page is read-only, and is served on loopback until Ctrl-C. No `quorate up` has to run.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate ui\n  \
     quorate ui --endpoints 10.0.0.1:2379                    any etcd\n  \
     ssh -t -L 2390:localhost:2390 HOST sudo quorate ui      a cluster on other hosts\n  \

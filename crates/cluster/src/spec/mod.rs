@@ -51,7 +51,8 @@ pub use kubernetes::{
     DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
     InheritedMetadataSpec, NetworkPolicySpec, PodTemplateSpec, ResourcesSpec, SecretName,
     SecurityContextSpec, ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec,
-    VolumeClaimSpec, canonical_quantity, quantity_bytes, quantity_nanos, volume_size_rule,
+    VolumeClaimSpec, canonical_quantity, is_dns_subdomain, quantity_bytes, quantity_nanos,
+    volume_size_rule,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use null_fields::NullFields;

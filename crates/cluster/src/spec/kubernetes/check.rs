@@ -310,7 +310,7 @@ fn is_label_value(name: &str) -> bool {
 }
 
 /// Whether this is a DNS name, which Kubernetes calls a DNS subdomain.
-fn is_dns_subdomain(name: &str) -> bool {
+pub fn is_dns_subdomain(name: &str) -> bool {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let is_dns_label = |label: &str| {
         !label.is_empty()

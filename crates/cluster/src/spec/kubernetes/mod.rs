@@ -13,6 +13,7 @@ mod sidecars;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use check::is_dns_subdomain;
 pub(super) use check::{
     check_entry_count, check_kubernetes_fields, check_object_name, check_resources,
 };
