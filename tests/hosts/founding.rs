@@ -178,6 +178,10 @@ fn foreign_data_blocks_the_founding_and_is_left_alone(engine: Engine) {
         }
         used.reports("the other cluster as healthy", |status| status.code == Some(0));
         used.back_up(&used.data());
+        if engine == Engine::Etcd {
+            // An early copy has this marker, beside which the agent has to look into the log for each page.
+            fs::write(used.path("backup/member/first-start"), "").unwrap();
+        }
         for host in lab.three() {
             host.wipe();
             host.write_file(&lab.yaml());

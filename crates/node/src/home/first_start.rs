@@ -23,9 +23,7 @@ const MARKER_FILE: &str = "first-start";
 
 /// Whether etcd's first start has left a log with neither an entry nor a vote.
 pub(crate) fn has_unused_log(data: &Path) -> bool {
-    let is_blank = |it: wal::WalReport| it.damage.is_none() && it.last_index == 0 && it.term == 0;
-    data.join("member").join(MARKER_FILE).exists()
-        && wal::check_records(data).ok().flatten().is_some_and(is_blank)
+    data.join("member").join(MARKER_FILE).exists() && wal::is_blank(data)
 }
 
 impl NodeHome {

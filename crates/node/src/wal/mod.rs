@@ -14,6 +14,7 @@
 //!
 //! Source: etcd's `wal/wal.go`, `wal/repair.go`, `wal/encoder.go` and `wal/decoder.go`, 3.4 to 3.7.
 
+mod blank;
 mod record;
 mod recover;
 mod request;
@@ -34,6 +35,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::blank::is_blank;
 use self::record::{
     Entry, FrameResult, HardState, KIND_CRC, KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA,
     KIND_SNAPSHOT, MIN_LONG_RECORD_BYTES, Metadata, Record, Snapshot, UnreadableFrame, is_torn,
