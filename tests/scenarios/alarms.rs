@@ -41,7 +41,7 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member(engine: Engine) 
     let writer = cluster.writer();
     writer.goes_on(10);
     let written = cluster.verify(writer);
-    let revision = wire::use_up_quota(&endpoints);
+    let revision = wire::fill_with_history(&endpoints, 4 << 20);
     status_refuses_writes_with(&cluster, "NOSPACE");
     cluster.with_up(|up| up.wait_for_line("writes are refused", SOON));
 

@@ -87,7 +87,8 @@ fn status(options: &[&str]) -> Result<(Option<i32>, Report), String> {
 }
 
 fn run_remedy(problem: &Problem, words: &str) {
-    let command = problem.commands().into_iter().find(|it| it.contains(words)).expect("a command");
+    let command = problem.commands().into_iter().find(|it| it.contains(words));
+    let command = command.unwrap_or_else(|| panic!("no command has `{words}`: {problem:?}"));
     eventually(command, SOON, || {
         let ran = run_in_shell(command);
         if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
@@ -121,7 +122,7 @@ fn the_status_of_any_etcd_names_its_problems_with_commands_that_end_them() {
     run_remedy(&down, "member remove");
     wait_until_well(&options);
 
-    wire::use_up_quota(&etcds.endpoints()[..1]);
+    wire::fill_with_history(&etcds.endpoints()[..1], 4 << 20);
     let (full, _) = find(&options, "NoSpace");
     run_remedy(&full, "etcdctl compaction");
     run_remedy(&full, "alarm disarm");

@@ -13,21 +13,10 @@ on_both_engines![a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_
 
 const QUOTA_BYTES: u64 = 4 << 20;
 
-/// Fills the quota while `quorate up` is away. An upstream etcd also counts the unused space of its file,
-/// and an alarm for that needs no compaction.
+/// Fills the quota while `quorate up` is away.
 fn fill_with_history(cluster: &Cluster) {
     cluster.kill_up();
-    eventually("an alarm for history", SOON, || {
-        wire::use_up_quota(&cluster.endpoints());
-        cluster.etcdctl_says(3, &["defrag"]);
-        let status = cluster.etcdctl_says(3, &["endpoint", "status", "-w", "json"]);
-        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
-        if status[0]["Status"]["dbSizeInUse"].as_u64() > Some(QUOTA_BYTES / 100 * 92) {
-            return Ok(());
-        }
-        cluster.etcdctl_says(3, &["alarm", "disarm"]);
-        Err(status.to_string())
-    });
+    wire::fill_with_history(&cluster.endpoints(), QUOTA_BYTES);
 }
 
 fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine: Engine) {

@@ -231,3 +231,19 @@ pub fn use_up_quota(endpoints: &[String]) -> i64 {
         }
     })
 }
+
+/// Uses up the quota with history, so that the alarm stays until a compaction, and returns the last
+/// revision. An upstream etcd also counts the unused space of its file, and an alarm for that does not stay.
+pub fn fill_with_history(endpoints: &[String], quota_bytes: u64) -> i64 {
+    let mut client = pb::maintenance_client::MaintenanceClient::new(channel(&endpoints[0]));
+    crate::wait::eventually("an alarm for history", LONG_PATIENCE * 2, || {
+        use_up_quota(endpoints);
+        crate::cluster::etcdctl(3, endpoints, &["defrag"]);
+        let status = block_on(ask(&endpoints[0], client.status(pb::StatusRequest {})))?;
+        if status.db_size_in_use.unsigned_abs() > quota_bytes / 100 * 92 {
+            return linear_revision(endpoints);
+        }
+        crate::cluster::etcdctl(3, endpoints, &["alarm", "disarm"]);
+        Err(format!("{status:?}"))
+    })
+}
