@@ -68,6 +68,7 @@ pub struct Status {
     pub learner: bool,
     pub revision: i64,
     pub db_size: i64,
+    pub db_size_in_use: i64,
     pub version: String,
     pub errors: Vec<String>,
 }
@@ -145,6 +146,7 @@ pub fn status(endpoint: &str) -> Result<Status, String> {
         learner: answer.is_learner,
         revision: header.revision,
         db_size: answer.db_size,
+        db_size_in_use: answer.db_size_in_use,
         version: answer.version,
         errors: answer.errors,
     })
@@ -235,15 +237,19 @@ pub fn use_up_quota(endpoints: &[String]) -> i64 {
 /// Uses up the quota with history, so that the alarm stays until a compaction, and returns the last
 /// revision. An upstream etcd also counts the unused space of its file, and an alarm for that does not stay.
 pub fn fill_with_history(endpoints: &[String], quota_bytes: u64) -> i64 {
-    let mut client = pb::maintenance_client::MaintenanceClient::new(channel(&endpoints[0]));
+    let etcdctl = |args: &[&str]| {
+        let ran = crate::cluster::etcdctl(3, endpoints, args);
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
+    };
     crate::wait::eventually("an alarm for history", LONG_PATIENCE * 2, || {
         use_up_quota(endpoints);
-        crate::cluster::etcdctl(3, endpoints, &["defrag"]);
-        let status = block_on(ask(&endpoints[0], client.status(pb::StatusRequest {})))?;
-        if status.db_size_in_use.unsigned_abs() > quota_bytes / 100 * 92 {
+        etcdctl(&["defrag"])?;
+        let in_use = status(&endpoints[0])?.db_size_in_use.unsigned_abs();
+        // Up to 90%, Quorate ends the alarm without a compaction. The rest allows for the other members.
+        if in_use > quota_bytes / 100 * 92 {
             return linear_revision(endpoints);
         }
-        crate::cluster::etcdctl(3, endpoints, &["alarm", "disarm"]);
-        Err(format!("{status:?}"))
+        etcdctl(&["alarm", "disarm"])?;
+        Err(format!("only {in_use} bytes are in use"))
     })
 }
