@@ -3,12 +3,12 @@
 use std::fs;
 use std::io::Read;
 use std::path::Path;
-use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, kill_all_of};
+use quorate_testkit::slow_reads::SlowReads;
 use quorate_testkit::wait::{eventually, now};
 use quorate_testkit::wire::Member;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd, quorate_binary};
@@ -201,9 +201,15 @@ fn a_start_that_reads_longer_than_the_delay_is_waited_for(engine: Engine) {
     // Nothing is to be replaced for a silence that is as short.
     cluster.spec.remediation = vec!["unhealthySeconds: 3".to_owned(), "enabled: false".to_owned()];
     cluster.write_spec();
-    cluster.start_up(&[]);
-    let took = slowed_until_they_run(&cluster);
-    println!("the longest start took {took:?}");
+    // At the pace of these disks, the 117 MiB of a log alone take almost six seconds.
+    let (disks, begun) = (SlowReads::new(), now());
+    cluster.start_up(&disks.env());
+    eventually("a node has read its data", SOON, || {
+        let phases: Vec<_> = cluster.spec.names().iter().map(|it| phase(&cluster, it)).collect();
+        if phases.iter().any(|it| it == "running") { Ok(()) } else { Err(format!("{phases:?}")) }
+    });
+    let took = begun.elapsed();
+    println!("the shortest start took {took:?}");
     assert!(took > Duration::from_secs(5), "a start that took {took:?} shows nothing");
     cluster.with_up(|up| up.wait_ready(SOON));
     same_members(&cluster, &before);
@@ -211,51 +217,10 @@ fn a_start_that_reads_longer_than_the_delay_is_waited_for(engine: Engine) {
     assert!(!printed.contains("by force"), "a start was ended: {printed}");
 }
 
-/// Slows down the starts of all nodes, and returns how long the longest one took.
-fn slowed_until_they_run(cluster: &Cluster) -> Duration {
-    let homes: Vec<_> = cluster.spec.names().iter().map(|it| cluster.home.node(it)).collect();
-    let took: Option<Vec<_>> = std::thread::scope(|scope| {
-        let starts: Vec<_> = homes.iter().map(|it| scope.spawn(|| slow_down_start(it))).collect();
-        starts.into_iter().map(|it| it.join().expect("the thread does not panic")).collect()
-    });
-    let longest = took.and_then(|it| it.into_iter().max());
-    longest.unwrap_or_else(|| panic!("the nodes do not run: {}", cluster.printed()))
-}
-
-/// Pauses a starting node for each MiB that it has read, like a slow disk. Returns how long the
-/// start took, or `None` if it does not end.
-///
-/// The node is paused only after it has made progress. With pauses by the clock, a busy machine may
-/// give it no processor in between, and the start then really hangs. Nor is it paused while its report of
-/// that progress is overdue, because each of the report's fsyncs needs the processor anew.
-fn slow_down_start(home: &Path) -> Option<Duration> {
-    const PAUSE_PER_MIB: Duration = Duration::from_millis(50);
-    const MAX_PAUSE: Duration = Duration::from_millis(300);
-    const REPORT_DUE: Duration = Duration::from_secs(1);
-    let (mut reported, mut reported_at) = (None, now());
-    let (begun, mut read_before) = (now(), 0);
-    while begun.elapsed() < SOON {
-        let state = fs::read(home.join("state.json")).unwrap_or_default();
-        let state: serde_json::Value = serde_json::from_slice(&state).unwrap_or_default();
-        if state["phase"] == "running" {
-            return Some(begun.elapsed());
-        }
-        if state["readMib"].as_u64() != reported {
-            (reported, reported_at) = (state["readMib"].as_u64(), now());
-        }
-        let pid = state["wrapper"]["pid"].as_i64().filter(|_| state["phase"] == "preparing");
-        if let Some(node) = pid.and_then(|it| Process::of(it.try_into().ok()?))
-            && reported_at.elapsed() < REPORT_DUE
-            && let Some(read) = node.read_mib().filter(|it| *it > read_before)
-        {
-            node.signal(Signal::STOP);
-            sleep(MAX_PAUSE.min(PAUSE_PER_MIB * (read - read_before)));
-            node.signal(Signal::CONT);
-            read_before = read;
-        }
-        sleep(Duration::from_millis(2));
-    }
-    None
+/// The phase in a node's `state.json`, or null while there is no such file.
+fn phase(cluster: &Cluster, node: &str) -> serde_json::Value {
+    let state = fs::read(cluster.home.node(node).join("state.json")).unwrap_or_default();
+    serde_json::from_slice::<serde_json::Value>(&state).unwrap_or_default()["phase"].clone()
 }
 
 /// Founding is interrupted right after the first, then after the second node was started, and

@@ -34,6 +34,7 @@ pub mod power;
 pub mod process;
 pub mod report;
 mod skip;
+pub mod slow_reads;
 pub mod small_disk;
 pub mod spec;
 pub mod undo;

@@ -34,13 +34,6 @@ impl Process {
         Process::of(self.pid) == Some(self)
     }
 
-    /// How many MiB it has read; `None` if it is gone.
-    pub fn read_mib(self) -> Option<u32> {
-        let counts = fs::read_to_string(format!("/proc/{}/io", self.pid)).ok()?;
-        let bytes: u64 = counts.lines().find_map(|it| it.strip_prefix("rchar: ")?.parse().ok())?;
-        (bytes >> 20).try_into().ok()
-    }
-
     /// Sends a signal; a process that has ended since is left in peace.
     pub fn signal(self, signal: Signal) {
         if self.is_alive()
