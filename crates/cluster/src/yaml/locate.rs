@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::fmt::{self, Write as _};
 
+use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use crate::text::TextPosition;
@@ -74,18 +75,26 @@ pub fn plain_scalar<'a>(text: &'a str, path: &[PathPart]) -> Option<&'a str> {
 fn find_offset(text: &str, path: &[PathPart], skip: usize, to_value: bool) -> Option<usize> {
     let stop = Stop(&Cell::new(false));
     let seeker = PathSeeker { path, skip, to_value, stop };
-    // After a syntax error, the parser returns new documents for ever. A text cannot have more
-    // documents than lines, so no more are read.
-    let max_documents = text.lines().count() + 1;
-    // A document with a syntax error is searched too, because the field may be before the error.
+    documents(text).find_map(|document| stop.offset(&seeker.deserialize(document).err()?))
+}
+
+/// The documents of the text. One with a syntax error is included, because a field may stand before
+/// the error, and it is the last.
+///
+/// After a syntax error, the parser would return new documents for ever. After an unknown alias, it
+/// would return the rest of the same document as the next one, and panic at a closing bracket.
+fn documents(text: &str) -> impl Iterator<Item = serde_yaml::Deserializer<'_>> {
+    // Reading a document uses it up, so a second parser follows, one document behind.
+    let previous_is_whole = serde_yaml::Deserializer::from_str(text)
+        .map(|document| IgnoredAny::deserialize(document).is_ok());
     serde_yaml::Deserializer::from_str(text)
-        .take(max_documents)
-        .find_map(|document| stop.offset(&seeker.deserialize(document).err()?))
+        .zip(std::iter::once(true).chain(previous_is_whole))
+        .map_while(|(document, is_readable)| is_readable.then_some(document))
 }
 
 /// The line of the first field in the document with this number, counted from 0.
 pub fn line_of_document(text: &str, number: usize) -> Option<usize> {
-    let document = serde_yaml::Deserializer::from_str(text).nth(number)?;
+    let document = documents(text).nth(number)?;
     let stop = Stop(&Cell::new(false));
     Some(TextPosition::of(text, stop.offset(&stop.deserialize(document).err()?)?).line)
 }

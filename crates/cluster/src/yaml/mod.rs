@@ -409,6 +409,17 @@ mod tests {
     }
 
     #[test]
+    fn a_field_is_not_looked_for_behind_a_syntax_error() {
+        let line = |text| line_of(text, &parse_path("c"));
+        for text in ["a: [*b]", "a: {b: *b}", "a: [*b, {c: 1}]", "a: [\n---\nc: 1"] {
+            assert_eq!((line(text), line_of_document(text, 1)), (None, None), "{text}");
+        }
+        assert_eq!(line("c: 1\na: [*b]"), Some(1));
+        assert_eq!(line("a: 1\n---\n---\ntext\n---\nc: [*b]"), Some(6));
+        assert!(error_text("!tag\na: 1\na: 2\nb: [*c]").contains("the key stands twice"));
+    }
+
+    #[test]
     fn a_plain_scalar_is_returned_as_it_was_typed() {
         let text = "a: 1e3 # one\nb: [0x10, 1_000]\nc: '1e3'\nd:\n";
         let typed = |path: &str| plain_scalar(text, &parse_path(path));
