@@ -1,10 +1,11 @@
 //! Scans a text for YAML's indicators, which are characters such as colons and brackets, without
-//! parsing it. Finds brackets that are nested too deep, and characters that only look like an
-//! indicator, such as a full-width colon.
+//! parsing it. Finds brackets that are nested too deep, anchors and aliases, and characters that
+//! only look like an indicator, such as a full-width colon.
 //!
 //! The scan recognises quotes, comments and block scalars, but may be wrong in rare cases. This
-//! does no harm: the limit on nesting is far above what people write, and the look-alike characters
-//! are used only after the parser has failed, to find the likely cause.
+//! changes no value: the limit on nesting is far above what people write, anchors are only checked,
+//! and the look-alike characters are used only after the parser has failed, to find the likely
+//! cause.
 
 use super::MAX_NESTING;
 use crate::text::LookAlike;
@@ -20,6 +21,21 @@ pub(super) fn look_alikes(text: &str) -> Vec<FoundLookAlike> {
     scan(text).look_alikes
 }
 
+/// The anchors, the aliases and the starts of documents, in the order of the text.
+pub(super) fn markers(text: &str) -> Vec<Marker<'_>> {
+    scan(text).markers
+}
+
+/// What decides the value that an alias stands for.
+pub(super) enum Marker<'a> {
+    /// `&name`, which begins at the byte `offset` of the text.
+    Anchor { name: &'a str, offset: usize },
+    /// `*name`.
+    Alias { name: &'a str },
+    /// `---`, after which no earlier anchor counts.
+    DocumentStart,
+}
+
 /// A look-alike character and its position.
 #[derive(Clone, Copy)]
 pub(super) struct FoundLookAlike {
@@ -32,9 +48,10 @@ pub(super) struct FoundLookAlike {
 
 /// The results of a scan so far, and its state at the end of a line.
 #[derive(Default)]
-struct Scan {
+struct Scan<'a> {
     too_deep_offset: Option<usize>,
     look_alikes: Vec<FoundLookAlike>,
+    markers: Vec<Marker<'a>>,
     /// The number of the current line, from 1.
     line: usize,
     /// The number of open brackets.
@@ -46,7 +63,7 @@ struct Scan {
     block_scalar: Option<usize>,
 }
 
-fn scan(text: &str) -> Scan {
+fn scan(text: &str) -> Scan<'_> {
     let mut scan = Scan::default();
     let mut offset = 0;
     let mut previous = "\n";
@@ -63,9 +80,12 @@ fn scan(text: &str) -> Scan {
     scan
 }
 
-impl Scan {
+impl<'a> Scan<'a> {
     /// Scans the line that begins at the byte `offset` of the text.
-    fn scan_line(&mut self, line: &str, offset: usize) {
+    fn scan_line(&mut self, line: &'a str, offset: usize) {
+        if line.strip_prefix("---").is_some_and(ends_word) {
+            self.markers.push(Marker::DocumentStart);
+        }
         let content = line.trim_start();
         let indent = line.len() - line.trim_start_matches(' ').len();
         if self.quote.is_none() {
@@ -95,8 +115,8 @@ impl Scan {
         let mut is_key = false;
         let mut after_blank = true;
         let mut escaped = false;
-        // Whether the present character is in the name of an anchor, an alias or a tag.
-        let mut in_name = false;
+        // Where the name of the latest anchor, alias or tag ends in the line.
+        let mut name_end = 0;
         for (at, c) in line.char_indices() {
             let rest = &line[at + c.len_utf8()..];
             if let Some(quote) = self.quote {
@@ -110,12 +130,12 @@ impl Scan {
                 continue;
             }
             if matches!(c, ' ' | '\t') {
-                (after_blank, in_name) = (true, false);
+                after_blank = true;
                 continue;
             }
             let in_brackets = self.depth > 0;
             match c {
-                _ if in_name => {}
+                _ if at < name_end => {}
                 '#' if after_blank => return,
                 '"' | '\'' if may_begin => self.quote = Some(c),
                 '[' | '{' if may_begin || in_brackets => {
@@ -137,7 +157,12 @@ impl Scan {
                     self.block_scalar = Some(indent);
                     return;
                 }
-                '&' | '*' | '!' if may_begin => in_name = true,
+                '!' if may_begin => {
+                    name_end = at + 1 + rest.find([' ', '\t']).unwrap_or(rest.len());
+                }
+                '&' | '*' if may_begin => {
+                    name_end = at + 1 + self.record_name(c, rest, offset + at);
+                }
                 c => {
                     if let Some(found) = LookAlike::of(c) {
                         let replaces_indicator = match found.meant {
@@ -163,9 +188,19 @@ impl Scan {
             after_blank = false;
         }
     }
-}
 
-impl Scan {
+    /// Records the anchor or alias that `sign` begins at `offset`, and returns the length of its
+    /// name, with which `rest` begins.
+    fn record_name(&mut self, sign: char, rest: &'a str, offset: usize) -> usize {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+        let name = rest.split(|c| !is_in_name(c)).next().unwrap_or_default();
+        self.markers.push(match sign {
+            '&' => Marker::Anchor { name, offset },
+            _ => Marker::Alias { name },
+        });
+        name.len()
+    }
+
     fn record_look_alike(&mut self, offset: usize, character: LookAlike) {
         self.look_alikes.push(FoundLookAlike { character, line: self.line, offset });
     }
@@ -226,6 +261,7 @@ mod tests {
             format!("a: |\n  {many}\n\n  {many}\nb: x{many}"),
             format!("# {many}\na: b # {many}"),
             "a: [b, {c: [d]}]\n".repeat(2 * MAX_NESTING),
+            "- {<<: *a}\n- [*a]\n".repeat(2 * MAX_NESTING),
         ] {
             assert_eq!(too_deep_offset(&text), None, "{text}");
         }

@@ -5,6 +5,7 @@
 //! fill the memory with aliases of aliases, and report a full-width colon some lines later, as
 //! another mistake.
 
+mod anchors;
 mod indicators;
 mod locate;
 mod print;
@@ -51,7 +52,8 @@ pub struct YamlError {
 ///
 /// # Errors
 ///
-/// The text is not YAML, a mapping has the same key twice, or a limit is exceeded.
+/// The text is not YAML, a mapping has the same key twice, an alias would get the value of another
+/// anchor, or a limit is exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<(usize, Value)>, YamlError> {
     if text.len() > MAX_FILE_BYTES {
         let what = format!("the text is larger than {} MiB", MAX_FILE_BYTES >> 20);
@@ -86,7 +88,7 @@ pub fn parse_documents(text: &str) -> Result<Vec<(usize, Value)>, YamlError> {
             }
         }
     }
-    Ok(documents)
+    anchors::confused_anchor_error(text).map_or(Ok(documents), Err)
 }
 
 /// After the parser has failed at `line`, the error that names the character which most likely
