@@ -5,7 +5,7 @@
 //! before it. So a repeated anchor shares its number with the next one, and its aliases silently
 //! get the value of that one.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use super::YamlError;
 use super::indicators::{self, Marker};
@@ -32,7 +32,7 @@ fn find_confused_anchor<'a>(document: &[Marker<'a>]) -> Option<(usize, &'a str)>
         _ => None,
     })?;
     // Each name has the offset of its latest anchor, or `None` as long as it has only one.
-    let mut repeated_at = HashMap::new();
+    let mut repeated_at = BTreeMap::new();
     document.iter().find_map(|marker| match *marker {
         Marker::Anchor { name, offset } => {
             repeated_at.entry(name).and_modify(|it| *it = Some(offset)).or_insert(None);
