@@ -66,9 +66,8 @@ list_crates() {
     # Macros and the dependencies of build scripts only run during the build.
     cargo tree --locked --color never --package quorate --target "$host" --edges normal,no-proc-macro \
         --prefix none --format '{p}|{l}|{r}|' >"$work/tree"
-    # The crates of this repository are covered by its own licence. Its copy of sled is not.
-    sed -e 's/ (\*)$//' -e 's/^\(sled [^ ]*\) ([^|]*)|/\1|/' "$work/tree" |
-        grep -vF -e " ($(pwd -P))|" -e " ($(pwd -P)/" | sort -u >"$work/crates"
+    # The crates of this repository are covered by its own licence.
+    sed 's/ (\*)$//' "$work/tree" | grep -vF -e " ($(pwd -P))|" -e " ($(pwd -P)/" | sort -u >"$work/crates"
 
     while IFS='|' read -r package licence repository _; do
         name=${package%% *} version=${package#* v}

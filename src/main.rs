@@ -1,8 +1,10 @@
-//! The `quorate` binary. It sets up the allocator, and starts the command line in `quorate::cli`.
+//! The `quorate` binary. It sets up the allocator and the environment, and starts the command line in `quorate::cli`.
 
 use std::ffi::{CStr, c_char};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicPtr;
+
+use quorate_io::programs;
 
 /// The allocator of glibc keeps most of the memory that is freed after many writes.
 #[global_allocator]
@@ -33,7 +35,20 @@ fn main() -> ExitCode {
     }
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
-    quorate::cli::run(std::env::args_os())
+
+    let args: Vec<_> = std::env::args_os().collect();
+    if quorate::cli::may_open_a_store(&args) {
+        hide_programs_from_sled();
+    }
+    quorate::cli::run(args)
+}
+
+/// Keeps sled from running the program `sync`; [`programs`] says why.
+#[allow(unsafe_code, reason = "the environment can only be changed while no other thread uses it")]
+fn hide_programs_from_sled() {
+    programs::keep_search_path();
+    // SAFETY: The only other thread is jemalloc's, which does not read the environment.
+    unsafe { std::env::set_var("PATH", programs::EMPTY_SEARCH_PATH) };
 }
 
 /// A static glibc would load the modules that the machine's `nsswitch.conf` names, and crash if they

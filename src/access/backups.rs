@@ -17,7 +17,7 @@ pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// This binary with these arguments, under its usual name.
 pub(crate) fn own_program(arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
-    let mut command = Command::new(OWN_PROGRAM);
+    let mut command = quorate_io::programs::command(OWN_PROGRAM);
     command.arg0("quorate").args(arguments);
     command
 }

@@ -31,10 +31,11 @@ static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lowest level at which messages of each library are logged. Less severe messages do not help
-/// the user. For example, openraft logs a warning for each message to a peer that is down.
+/// the user. For example, openraft logs a warning for each message to a peer that is down. Each
+/// time that sled is opened, it warns twice that it cannot find the program `sync`, which we hide from it.
 const LIBRARY_LEVELS: &str = "\
     openraft=error,openraft::core::heartbeat=off,openraft::replication=off,\
-    sled=warn,\
+    sled=warn,sled::heap=error,sled::metadata_store=error,\
     rustls=off,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 

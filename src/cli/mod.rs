@@ -180,6 +180,14 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Whether the command that `args` name may open a member's store in this process. The operator and
+/// the plugin never do, and kube needs their `PATH` to find the credential helpers of a kubeconfig.
+pub fn may_open_a_store(args: &[OsString]) -> bool {
+    let uses_kube =
+        args.get(1).is_some_and(|command| command == "operator" || command == "kubectl");
+    !uses_kube && !is_called_as(args, "kubectl-quorate")
+}
+
 /// Parses `args` and runs the command. Prints the error if either of them fails.
 fn parse_and_run(args: Vec<OsString>) -> ExitCode {
     let is_etcd = is_called_as(&args, "etcd");

@@ -21,7 +21,7 @@ pub fn is_booted() -> bool {
 
 /// Whether systemd is shutting the machine down.
 pub(super) async fn is_shutting_down() -> bool {
-    let mut command = Command::new("systemctl");
+    let mut command = systemctl_command();
     let output = command.arg("is-system-running").kill_on_drop(true).output();
     let output = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, output).await;
     output.is_ok_and(|it| it.is_ok_and(|it| it.stdout.trim_ascii() == b"stopping"))
@@ -39,12 +39,16 @@ pub fn read_property(unit: &str, name: &str) -> Option<String> {
 /// [`HostError::Systemctl`].
 pub fn systemctl(args: &[&str]) -> Result<String, HostError> {
     let fail = |reason| HostError::Systemctl { arguments: args.join(" "), reason };
-    let output = run_with_limit(Command::new("systemctl").args(args), CALL_TIMEOUT)
+    let output = run_with_limit(systemctl_command().args(args), CALL_TIMEOUT)
         .map_err(|it| fail(it.to_string()))?;
     if !output.status.success() {
         return Err(fail(String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ")));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn systemctl_command() -> Command {
+    quorate_io::programs::command("systemctl").into()
 }
 
 /// Runs a command, and kills it if it takes too long. It has a thread, because callers may be in a runtime.

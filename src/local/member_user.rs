@@ -4,9 +4,9 @@ use std::iter::once;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 
 use quorate_cluster::render::NodeConfig;
+use quorate_io::programs;
 use quorate_node::home::{HomeError, NodeHome, User};
 use quorate_node::listen_urls::{
     HTTP_URLS_SETTING, METRICS_URLS_SETTING, extra_urls, socket_address,
@@ -28,7 +28,7 @@ pub(crate) fn find_user(name: &str) -> Result<Option<User>, BadInput> {
     if name == "root" {
         return Ok(Some(User::ROOT));
     }
-    let output = Command::new("getent").args(["passwd", "--", name]).output();
+    let output = programs::command("getent").args(["passwd", "--", name]).output();
     let output = output.map_err(|error| {
         BadInput(format!("cannot look up the user {name} with getent: {error}; install it"))
     })?;
@@ -49,7 +49,7 @@ pub(crate) fn find_user_of_process(pid: u32) -> Option<String> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let ids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
     let effective_id = ids.split_whitespace().nth(1)?;
-    let entry = Command::new("getent").args(["passwd", effective_id]).output();
+    let entry = programs::command("getent").args(["passwd", effective_id]).output();
     let entry =
         entry.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
     Some(entry.split_once(':').map_or(effective_id, |it| it.0).to_owned())
@@ -161,7 +161,7 @@ pub(crate) fn explain_ignored_user(home: &NodeHome, requested: User) -> Option<S
 /// Whether an existing file fails a check of `test(1)` for this user. Only a process of that user
 /// gets the kernel's verdict, which includes access control lists.
 pub(crate) fn is_denied(user: User, check: &str, path: &Path) -> bool {
-    let mut command = Command::new("test");
+    let mut command = programs::command("test");
     command.arg(check).arg(path).uid(user.id).gid(user.group_id);
     path.exists() && command.status().is_ok_and(|it| it.code() == Some(1))
 }

@@ -167,7 +167,8 @@ fn own_command_as(user: Option<User>) -> Result<Command, LocalError> {
     let own_program = Path::new("/proc/self/exe");
     let quorate = std::env::current_exe().map_err(io_error("find", own_program))?;
     let is_reachable = quorate.exists() && !user.is_some_and(|it| is_denied(it, "-x", &quorate));
-    let mut command = Command::new(if is_reachable { &quorate } else { own_program });
+    let program = if is_reachable { &quorate } else { own_program };
+    let mut command = Command::from(quorate_io::programs::command(program));
     let mut withheld = vec!["ETCD", "QUORATE_BACKUP_"];
     if let Some(user) = user {
         command.uid(user.id).gid(user.group_id);
@@ -333,7 +334,7 @@ impl Engine {
                 Err(LocalError::NoEngine(path))
             };
         }
-        let path = std::env::var_os("PATH").unwrap_or_default();
+        let path = quorate_io::programs::search_path().unwrap_or_default();
         std::env::split_paths(&path)
             .map(|dir| dir.join(name))
             .find(|p| is_file(p))

@@ -2,18 +2,43 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use quorate_cluster::ExitKind;
 use quorate_node::home::{MAX_LOG_BYTES, NodePhase, ProcessRef};
 use quorate_node::upstream::messages;
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Member;
 use rustix::process::Signal;
 
 use super::support::{Cluster, Engine, Node, Start, bare, eventually};
 
 fn engine(node: &Node) -> ProcessRef {
     node.state().and_then(|state| state.engine).expect("an engine")
+}
+
+/// sled asks for the program `sync`, which a hung mount of the host would block.
+#[test]
+fn a_member_starts_without_the_program_sync_and_its_children_keep_the_path() {
+    let programs = tempfile::tempdir().unwrap();
+    for name in ["sync", "etcd"] {
+        let program = programs.path().join(name);
+        fs::write(&program, "#!/bin/sh\necho \"$PATH\" >\"$0.ran\"\n").unwrap();
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let path = programs.path().to_str().unwrap();
+    let member = Member::new(Engine::Embedded, "only").with_env("PATH", path);
+
+    for _ in ["creates the store", "opens it again"] {
+        member.start(&[]).serves();
+        member.stop();
+    }
+    assert!(!programs.path().join("sync.ran").exists());
+
+    member.start(&["--exec=etcd"]).wait();
+    let path_of_child = fs::read_to_string(programs.path().join("etcd.ran")).unwrap();
+    assert_eq!(path_of_child.trim(), path);
 }
 
 #[test]

@@ -13,8 +13,9 @@ use quorate_plan::report::ProblemKind;
 
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The documents outside of `docs/`.
-const DOCUMENTS: [&str; 6] = [
+const DOCUMENTS: [&str; 7] = [
     "README.md",
+    "CHANGELOG.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "benches/README.md",
@@ -311,8 +312,7 @@ fn no_file_refers_to_a_page_that_is_not_in_the_repository() {
 fn sources_open_with_a_word_on_what_they_are_and_stay_short() {
     let mut faults = Vec::new();
     let sources = tracked().into_iter().filter(|f| f.extension().is_some_and(|e| e == "rs"));
-    // The copy of sled stays as close to the published one as it can.
-    for file in sources.filter(|it| !it.to_string_lossy().starts_with("stand-ins/sled-")) {
+    for file in sources {
         let text = read(&file.to_string_lossy());
         if !text.starts_with("//!") {
             faults.push(format!("{}: does not open with `//!`", file.display()));

@@ -1,7 +1,8 @@
-//! What servers and clients both need: the clock, signals, etcd's API as Rust types, and TLS.
+//! What servers and clients both need: the clock, signals, other programs, etcd's API as Rust types, and TLS.
 
 pub mod clock;
 pub mod direct;
+pub mod programs;
 pub mod proto;
 mod stop_signals;
 pub mod test_abort;

@@ -47,7 +47,7 @@ impl Kubectl {
     }
 
     fn command(&self, subcommand: &str, namespace: &str) -> std::process::Command {
-        let mut command = std::process::Command::new("kubectl");
+        let mut command = quorate_io::programs::command("kubectl");
         command.args([subcommand, "-n", namespace]).args(&self.flags);
         command
     }

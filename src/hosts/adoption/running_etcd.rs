@@ -8,7 +8,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError, Credentials, Refusal};
@@ -207,7 +206,7 @@ fn explain_failure(url: &str, error: &ClientError) -> String {
 fn remove_ignored_settings(config: &mut NodeConfig, service: &Service) -> Vec<String> {
     let mut remove_one = || {
         let kept = config.extra.iter().filter(|it| !is_dropped_setting(it.0) && !it.1.is_empty());
-        let mut command = Command::new(&service.program);
+        let mut command = quorate_io::programs::command(&service.program);
         command.arg("--version").args(kept.map(|(name, value)| format!("--{name}={value}")));
         let output =
             command.env_clear().uid(service.user_id).gid(service.group_id).output().ok()?;

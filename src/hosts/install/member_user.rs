@@ -1,9 +1,9 @@
 //! Chooses the user that the members of this host run as, checks it, and creates the default one.
 
 use std::io;
-use std::process::Command;
 
 use quorate_cluster::render;
+use quorate_io::programs;
 use quorate_node::home::User;
 
 use super::{Installation, files};
@@ -64,8 +64,9 @@ pub(super) fn check(installation: &Installation) -> Option<Finding> {
 /// Creates [`DEFAULT_USER`] as a system user that cannot log in.
 pub(super) fn create_default_user() -> io::Result<()> {
     // `userdel` can leave the group behind, and `--user-group` refuses one that exists.
-    let has_group = Command::new("getent").args(["group", DEFAULT_USER]).output()?.status.success();
-    let mut command = Command::new("useradd");
+    let has_group =
+        programs::command("getent").args(["group", DEFAULT_USER]).output()?.status.success();
+    let mut command = programs::command("useradd");
     command
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .args(["--system", "--no-log-init", "--no-create-home", "--home-dir", "/nonexistent"])

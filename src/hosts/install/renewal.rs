@@ -59,7 +59,7 @@ pub(super) fn find_kubeadm() -> Option<PathBuf> {
     let is_plain = |it: char| it.is_alphanumeric() || "/._-".contains(it);
     let is_usable =
         |it: &Path| it.is_absolute() && it.to_str().is_some_and(|it| it.chars().all(is_plain));
-    let dirs = std::env::var_os("PATH")?;
+    let dirs = quorate_io::programs::search_path()?;
     std::env::split_paths(&dirs)
         .map(|it| it.join("kubeadm"))
         .find(|it| is_usable(it) && it.is_file())

@@ -35,7 +35,7 @@ impl EtcdBinary {
     ///
     /// [`StartRefusal`] if it is not found, cannot be run, is no etcd, or is older than 3.4.
     pub async fn new(path: &Path) -> Result<Self, StartRefusal> {
-        let on_path = std::env::var_os("PATH").unwrap_or_default();
+        let on_path = quorate_io::programs::search_path().unwrap_or_default();
         let path = &find_program(path, search_dirs(&on_path)).ok_or_else(|| {
             let dirs = FALLBACK_DIRS.join(", ");
             let name = path.display();
@@ -83,7 +83,7 @@ impl EtcdBinary {
     /// [`StartRefusal`] if there is none.
     pub fn snapshot_tool(&self) -> Result<Command, StartRefusal> {
         let name = if self.version().1 < 5 { "etcdctl" } else { "etcdutl" };
-        let on_path = std::env::var_os("PATH").unwrap_or_default();
+        let on_path = quorate_io::programs::search_path().unwrap_or_default();
         let beside = self.path.parent().map(Path::to_owned);
         let tool = find_program(Path::new(name), beside.into_iter().chain(search_dirs(&on_path)));
         let etcd = self.path.display();
@@ -183,7 +183,7 @@ fn find_program(name: &Path, mut dirs: impl Iterator<Item = PathBuf>) -> Option<
 /// is given both as a flag and as a variable. The variables of the service manager are removed too,
 /// because it only accepts messages from this process.
 fn command_without_settings(path: &Path) -> Command {
-    let mut command = Command::new(path);
+    let mut command = Command::from(quorate_io::programs::command(path));
     let is_inherited_setting = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("ETCD") || notify::MANAGER_VARIABLES.contains(&&*name)

@@ -5,8 +5,8 @@
 //!   database. If that file is empty after a power loss, sled refuses to open the database. So
 //!   [`Catalog::create`] syncs them.
 //! - sled recovers from what the page cache has, and then reuses the space that this frees. It runs the
-//!   program `sync` first, which any hung mount of the host would block. Our copy in `stand-ins/` does
-//!   not, so [`Catalog::open`] syncs sled's files.
+//!   program `sync` first, which any hung mount of the host would block. The binary hides that program
+//!   from it (`quorate_io::programs`), so [`Catalog::open`] syncs sled's files.
 //! - sled does not notice all damage of its files. So its metadata is checked before it is opened
 //!   (`metadata_seal.rs`), and its entries are compared with a checksum (`layout.rs`).
 //! - sled panics or loops for ever on some damaged files. Both become errors (`handle.rs`,

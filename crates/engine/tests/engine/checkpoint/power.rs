@@ -1,6 +1,5 @@
 //! The power fails before each sync in turn, of a migration and of writes that reclaim space.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
@@ -71,6 +70,8 @@ impl Trial<'_> {
         let mut child = Command::new(env::current_exe().unwrap());
         child.args(["--ignored", "checks_the_store_and_continues_until_it_is_killed"]);
         child.env("QUORATE_TEST_STORE", self.dir.path()).env("QUORATE_TEST_WORK", self.work);
+        // As in the binary, only the engine's own syncs protect the store.
+        child.env("PATH", quorate_io::programs::EMPTY_SEARCH_PATH);
         child
     }
 
@@ -129,18 +130,6 @@ fn a_store_survives_a_kill_a_restart_and_then_a_power_loss() {
 #[ignore = "takes minutes"]
 fn a_store_survives_a_kill_and_a_power_loss_at_every_pair_of_points() {
     kill_restart_and_lose_power(1);
-}
-
-#[test]
-fn opening_a_store_does_not_run_the_program_sync() {
-    let dir = tempfile::tempdir().unwrap();
-    CheckpointDirectory::new(dir.path().join("store")).create().unwrap();
-    let program = dir.path().join("sync");
-    fs::write(&program, "#!/bin/sh\n: >\"$0.ran\"\n").unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let trial = Trial::new(dir.path(), "write");
-    assert!(trial.child().env("PATH", dir.path()).output().unwrap().status.success());
-    assert!(!program.with_extension("ran").exists());
 }
 
 #[test]
