@@ -7,7 +7,6 @@ use super::cluster_args::HomeArg;
 use super::known_clusters::{self, KnownCluster};
 use crate::access::homes;
 use crate::external::{self, is_care_home};
-use crate::hosts::checks::is_loopback;
 use crate::hosts::run::default_home;
 use crate::hosts::{Mark, is_host_home};
 use crate::local::cluster_file::{self, canonical_file_path};
@@ -29,7 +28,7 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
         return Ok(None);
     }
     let (wanted, _) = cluster_file::resolve_spec(&loaded.spec, loaded.source(), None)?;
-    if wanted.nodes.values().any(|it| is_loopback(&it.peer_url)) {
+    if wanted.nodes.values().any(|node| quorate_cluster::is_loopback_url(&node.peer_url)) {
         return Ok(None);
     }
     let with_name = || find_host_home(|it| it.name == wanted.name);

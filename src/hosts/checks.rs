@@ -1,17 +1,16 @@
 //! The checks of a cluster file for several hosts, which the agent, `quorate apply`, `quorate plan`
 //! and `quorate install` make besides those for one machine.
 
-use std::net::IpAddr;
 use std::path::Path;
 
-use quorate_cluster::Wanted;
 use quorate_cluster::spec::{EtcdCluster, SpecError};
+use quorate_cluster::{Wanted, is_loopback_url};
 
 use super::{AGENT_PORT, HostObserver, HostSpec, is_host_home};
 use crate::local::cluster_file::{self, SpecSource};
 use crate::local::finding::OnFinding;
 use crate::local::home::ClusterHome;
-use crate::local::{Engine, RunError, checks, network, null_fields};
+use crate::local::{Engine, RunError, checks, null_fields};
 
 /// What a file is going to be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,12 +85,6 @@ fn check_null_fields_against(
     Ok(())
 }
 
-/// Whether no other host could reach this URL.
-pub(crate) fn is_loopback(url: &str) -> bool {
-    let host = network::host_of(url).unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
-}
-
 /// Returns an error if a spec that is valid on one machine cannot work on several hosts.
 pub(crate) fn check_host_spec(
     spec: &EtcdCluster,
@@ -112,7 +105,7 @@ pub(crate) fn check_host_spec(
     }
     for (index, name) in spec.node_names().iter().enumerate() {
         let Some(node) = wanted.nodes.get(name) else { continue };
-        if is_loopback(&node.peer_url) {
+        if is_loopback_url(&node.peer_url) {
             let what = format!("other hosts cannot reach {name} at a loopback address");
             return refuse(
                 format!("spec.nodes[{index}].address"),

@@ -72,6 +72,7 @@ impl Paper {
             rollout: RolloutPolicy::default(),
             standby: WantedStandby::default(),
             is_restored: false,
+            defaults: quorate_cluster::Defaults::Former,
         };
         let seen = Observed {
             now: NOW,

@@ -4,6 +4,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Defaults;
+
 /// kube-apiserver writes this key before each compaction, whatever its `--etcd-prefix` is
 /// (`compactRevKey` in `k8s.io/apiserver/pkg/storage/etcd3/compact.go`).
 pub const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
@@ -37,19 +39,48 @@ pub enum CompactWhenFull {
 /// What follows from the spec for these compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CompactionPolicy {
-    /// `spec.maintenance.compactWhenFull`, or `Never` if the spec names a retention.
+    /// `spec.maintenance.compactWhenFull`, or its default, or `Never` if a retention takes its place.
     pub when_full: CompactWhenFull,
     /// `spec.maintenance.compactWhenFull`, if a retention takes its place.
     pub overridden: Option<CompactWhenFull>,
     /// Whether the backups archive every change, and so need the history that they have not stored yet.
     pub has_continuous_backups: bool,
+    /// `spec.maintenance.compactWhenFull` as it is written.
+    written: Option<CompactWhenFull>,
+    /// Whether the settings have an `auto-compaction-retention`.
+    has_retention: bool,
+}
+
+impl CompactionPolicy {
+    /// The policy of a cluster with the former defaults.
+    pub(crate) fn new(
+        written: Option<CompactWhenFull>,
+        has_retention: bool,
+        has_continuous_backups: bool,
+    ) -> CompactionPolicy {
+        let mut policy =
+            CompactionPolicy { has_continuous_backups, written, has_retention, ..Self::default() };
+        policy.follow_defaults(Defaults::Former);
+        policy
+    }
+
+    pub(crate) fn follow_defaults(&mut self, defaults: Defaults) {
+        let written = self.written;
+        (self.when_full, self.overridden) = match defaults {
+            Defaults::Safe => (written.unwrap_or(CompactWhenFull::Always), None),
+            Defaults::Former if self.has_retention => {
+                (CompactWhenFull::Never, Some(written.unwrap_or_default()))
+            }
+            Defaults::Former => (written.unwrap_or_default(), None),
+        };
+    }
 }
 
 impl crate::Wanted {
     /// The value of `auto-compaction-retention`, if it keeps any history.
     pub fn retention(&self) -> Option<&str> {
         let value = self.options.extra.get("auto-compaction-retention");
-        value.filter(|_| self.upkeep.compaction.overridden.is_some()).map(String::as_str)
+        value.filter(|_| self.upkeep.compaction.has_retention).map(String::as_str)
     }
 }
 

@@ -11,6 +11,7 @@ pub mod auth;
 pub mod backup;
 pub mod backup_job;
 pub mod compaction;
+mod defaults;
 mod delays;
 mod etcd_findings;
 mod exit;
@@ -34,6 +35,7 @@ mod version;
 mod wanted;
 pub mod yaml;
 
+pub use defaults::Defaults;
 pub use delays::Delays;
 pub use etcd_findings::{EtcdFindings, HAS_AUTH_VARIABLE, V2Api, Vote};
 pub use exit::{Exit, ExitKind, compatible_exit};
@@ -57,4 +59,4 @@ pub use setting::{
 pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
 pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy};
 pub use version::{EtcdRelease, EtcdVersion};
-pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};
+pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode, is_loopback_url};

@@ -13,7 +13,7 @@ use super::rollout::RolloutPolicy;
 use super::spec::ClusterSpec;
 use super::standby::WantedStandby;
 use super::tls::WantedTls;
-use super::{Delays, NodeName, UpkeepPolicy};
+use super::{Defaults, Delays, NodeName, UpkeepPolicy};
 
 /// How long the first node may take to download and restore a snapshot, which shows no progress
 /// from outside.
@@ -42,6 +42,8 @@ pub struct Wanted {
     pub standby: WantedStandby,
     /// Whether the cluster is to be founded from a snapshot. This has no effect once it is founded.
     pub is_restored: bool,
+    /// What applies where the spec is silent. The reconciler sets it with [`Wanted::follow_defaults`].
+    pub defaults: Defaults,
 }
 
 impl Wanted {
@@ -63,7 +65,13 @@ impl Wanted {
             rollout: ClusterSpec::default().rollout_policy(),
             standby: WantedStandby::default(),
             is_restored: false,
+            defaults: Defaults::Former,
         }
+    }
+
+    /// Whether no other machine can reach any node.
+    pub fn is_on_loopback(&self) -> bool {
+        self.nodes.values().all(|node| is_loopback_url(&node.peer_url))
     }
 
     /// The cluster as it is founded. A snapshot is restored on the first node alone, and the others
@@ -78,6 +86,13 @@ impl Wanted {
             self.remediation.unhealthy_seconds.max(RESTORE_TIMEOUT_SECONDS);
         Cow::Owned(alone)
     }
+}
+
+/// Whether no other machine could reach this URL, which has a scheme and a port.
+pub fn is_loopback_url(url: &str) -> bool {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The addresses of one wanted node.

@@ -133,6 +133,7 @@ mod tests {
             standby: quorate_cluster::standby::WantedStandby::default(),
             delays: quorate_cluster::Delays::default(),
             is_restored: false,
+            defaults: quorate_cluster::Defaults::Former,
         };
         let answers = |caught_up, progress_at| Health::Answers {
             member: MemberId(3),

@@ -151,6 +151,7 @@ fn read_back(checked: &CheckedStatus, now: Timestamp) -> (Wanted, Observed) {
         rollout: RolloutPolicy::default(),
         standby: WantedStandby::default(),
         is_restored: false,
+        defaults: quorate_cluster::Defaults::Former,
     };
     (wanted, observed)
 }

@@ -232,6 +232,11 @@ fn backup() -> Vec<Field> {
     let with = |name: &str, value| json!({"backup": {"store": {"volumeClaim": "a"}, name: value}});
     vec![
         field("backup.store").by(BACKUP).refused(two_stores, "backup.store", "give one of"),
+        field("backup.enabled").refused(
+            json!({"backup": {"enabled": true}}),
+            "backup.store",
+            "enabled: false",
+        ),
         field("backup.fullSchedule").by(VOLUME),
         field("backup.acknowledgeFormer").refused(
             with("acknowledgeFormer", json!("yes")),

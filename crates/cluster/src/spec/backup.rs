@@ -22,12 +22,21 @@ const MAX_RECIPIENTS: usize = 16;
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 #[schemars(extend("x-kubernetes-validations" = [{
-    "rule": "!has(self.encryption) || has(self.encryption.identitySecret) || has(self.drillSchedule) && self.drillSchedule == 'never'",
+    "rule": "has(self.store) || has(self.enabled) && !self.enabled",
+    "message": "say where the backups go, or write enabled: false",
+    "fieldPath": ".store"
+}, {
+    "rule": "!has(self.encryption) || has(self.encryption.enabled) && !self.encryption.enabled || has(self.encryption.identitySecret) || has(self.drillSchedule) && self.drillSchedule == 'never'",
     "message": "drills have to decrypt the backups; name an identitySecret, or write drillSchedule: never",
     "fieldPath": ".encryption"
 }]))]
 pub struct BackupSpec {
+    /// Write false to end the backups, which go on if the section is left out. Those in the store stay
+    /// there. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
     /// Where the backups go. Give one of its fields.
+    #[serde(default, skip_serializing_if = "StoreSpec::is_empty")]
     pub store: StoreSpec,
     /// When a full backup is taken, as in cron and in UTC. The first one is taken at once. Default:
     /// `0 3 * * *`.
@@ -42,7 +51,8 @@ pub struct BackupSpec {
     /// How long backups are kept. The limit that keeps more applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<KeepSpec>,
-    /// The keys of age to which the backups are encrypted. Default: they are only compressed.
+    /// The keys of age to which the backups are encrypted. Default: those in force, if any. A new
+    /// cluster needs this section for a bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionSpec>,
     /// When the backup is restored and compared with a live member, or `never`. The first full
@@ -87,6 +97,9 @@ pub struct KeepSpec {
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct EncryptionSpec {
+    /// Write false, and no key, to store backups that are only compressed. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
     /// Further public keys, each of which begins with `age1`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), inner(length(min = 1, max = 4096)))]
@@ -218,7 +231,9 @@ impl BackupSpec {
     }
 
     fn check(&self) -> CheckResult {
-        self.store.check("spec.backup.store")?;
+        if self.is_enabled() || !self.store.is_empty() {
+            self.store.check("spec.backup.store")?;
+        }
         check_schedule("spec.backup.fullSchedule", self.full_schedule.as_deref())?;
         let drills = self.drill_schedule.as_deref();
         check_schedule("spec.backup.drillSchedule", drills.filter(|it| *it != NEVER))?;
@@ -246,8 +261,13 @@ impl BackupSpec {
             return Err(SpecError::at(path, "this is no public key", fix));
         }
         match identity.secret.or(identity.file) {
+            None if recipients.is_empty() && !self.is_encrypted() => Ok(()),
+            _ if !self.is_encrypted() => {
+                let fix = "leave out either the keys or enabled: false";
+                Err(SpecError::at(path, "this names a key, and turns the encryption off", fix))
+            }
             None if recipients.is_empty() => {
-                let fix = "name an identitySecret or identityFile, or leave encryption out";
+                let fix = "name an identitySecret or identityFile, or write enabled: false";
                 Err(SpecError::at(path, "there is no key", fix))
             }
             None if drills != Some(NEVER) => {

@@ -14,8 +14,8 @@ use crate::{DailyWindow, UpkeepPolicy, parse_duration_nanos};
 #[schemars(inline)]
 pub struct MaintenanceSpec {
     /// Whether history is compacted when it is about to fill the quota. Auto does so only if
-    /// kube-apiserver compacts this cluster. Nothing is compacted in this way while `options.settings`
-    /// has an `auto-compaction-retention`. Default: Auto.
+    /// kube-apiserver compacts this cluster. Default: Always. A cluster from before 0.5 has Auto, and
+    /// compacts nothing in this way while `options.settings` has an `auto-compaction-retention`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact_when_full: Option<CompactWhenFull>,
     /// When upstream etcds are defragmented. The embedded engine frees space by itself.
@@ -88,11 +88,8 @@ impl ClusterSpec {
         let (spec, default) =
             (self.maintenance.clone().unwrap_or_default(), UpkeepPolicy::default());
         let given = spec.defragmentation.unwrap_or_default();
-        let when_full = if self.names_retention() {
-            Some(CompactWhenFull::Never)
-        } else {
-            spec.compact_when_full
-        };
+        let has_continuous_backups =
+            self.backup.as_ref().is_some_and(|backup| backup.changes_seconds() > 0);
         UpkeepPolicy {
             defragments: given.enabled.unwrap_or(default.defragments),
             unused_percent: given.unused_percent.unwrap_or(default.unused_percent),
@@ -102,16 +99,11 @@ impl ClusterSpec {
             hash_check_seconds: spec.hash_check_seconds.unwrap_or(default.hash_check_seconds),
             raises_no_space: spec.raise_no_space.unwrap_or(default.raises_no_space),
             disarms_no_space: spec.disarm_no_space.unwrap_or(default.disarms_no_space),
-            compaction: CompactionPolicy {
-                when_full: when_full.unwrap_or_default(),
-                overridden: self
-                    .names_retention()
-                    .then(|| spec.compact_when_full.unwrap_or_default()),
-                has_continuous_backups: self
-                    .backup
-                    .as_ref()
-                    .is_some_and(|it| it.changes_seconds() > 0),
-            },
+            compaction: CompactionPolicy::new(
+                spec.compact_when_full,
+                self.names_retention(),
+                has_continuous_backups,
+            ),
         }
     }
 

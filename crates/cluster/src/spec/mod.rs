@@ -28,6 +28,7 @@ mod kubernetes;
 mod look_alikes;
 mod maintenance;
 mod null_fields;
+mod protection;
 mod read;
 mod resolve;
 mod rollout;
@@ -216,16 +217,16 @@ pub struct ClusterSpec {
     /// engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<OptionsSpec>,
-    /// TLS between the members and for clients; `{}` requires it everywhere. Default: none, but a new
-    /// cluster on Kubernetes gets the peer mode `Required` and the client mode `Preferred`, unless it
-    /// names another image of Quorate than the operator's.
+    /// TLS between the members and for clients; `{}` requires it everywhere. Default: what is in
+    /// force. A new cluster gets `{}` on Kubernetes, and none on loopback addresses. On other addresses,
+    /// it needs this section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
     /// Users and roles; `{}` enables authentication with root as the only user. Default: Quorate
     /// leaves users, roles and authentication as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSpec>,
-    /// Continuous backups. Default: none.
+    /// Continuous backups. Default: those in force, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
     /// The backup or snapshot file from which the cluster is bootstrapped. After the bootstrap it
@@ -273,8 +274,8 @@ pub struct ClusterSpec {
     /// Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hibernated: Option<bool>,
-    /// Who may reach the members; `{}` admits the clients of this namespace. Default: everybody.
-    /// Kubernetes only.
+    /// Who may reach the members; `{}` admits the clients of this namespace. Default: the policy in
+    /// force, or else everybody. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySpec>,
     /// Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes

@@ -127,7 +127,7 @@ impl NullField {
         SpecError::at(
             self.path(),
             "this has no value, which would turn off what is in force",
-            "put its content back, write {} or [] for an empty one, or delete it to turn it off",
+            "put its content back, write {} or [] for an empty one, or delete it",
         )
     }
 }

@@ -189,6 +189,7 @@ impl EtcdCluster {
                 tls_goal: self.spec.tls_goal().unwrap_or_default(),
             },
             is_restored: self.spec.restore.is_some(),
+            defaults: crate::Defaults::Former,
         }
     }
 

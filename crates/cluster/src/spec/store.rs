@@ -93,6 +93,11 @@ impl StoreSpec {
         all.into_iter().find_map(|(field, scheme, it)| Some((field, scheme, it.as_ref()?)))
     }
 
+    /// Whether no store is named, as in a section that only ends the backups.
+    pub(super) fn is_empty(&self) -> bool {
+        *self == StoreSpec::default()
+    }
+
     pub(super) fn check(&self, path: &str) -> CheckResult {
         let buckets = [&self.s3, &self.gcs, &self.azure].into_iter().flatten().count();
         if buckets + [&self.path, &self.volume_claim].into_iter().flatten().count() != 1 {

@@ -33,6 +33,10 @@ pub struct Facts {
     pub is_waking: bool,
     /// Why the present spec, or parts of it, are not followed.
     pub refused_specs: Vec<Fault>,
+    /// The paths of the sections that are in force although the present spec lacks them.
+    pub kept_sections: Vec<&'static str>,
+    /// Whether the spec in force has no `tls`, so that nobody has chosen who is served.
+    pub lacks_tls_choice: bool,
     /// The machine of each node, where that is known and the nodes are meant to be spread.
     pub machines: BTreeMap<NodeName, String>,
     /// Since when nodes have been unhealthy, where that is known for longer than the observation

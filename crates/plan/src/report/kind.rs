@@ -104,6 +104,7 @@ kinds! {
     Certificates: Error, "The certificates need you", "runbooks.md#quoratecertificateexpires";
     FormerCaExpires: Warning, "A former CA is about to expire", "runbooks.md#a-former-ca-expires";
     ClientCertificateExpires: Warning, "A client's certificate is about to expire", "runbooks.md#a-clients-certificate-expires";
+    Open: Warning, "The cluster is open to the network", "runbooks.md#the-cluster-is-open";
     AuthNotApplied: Error, "Users and roles are not applied", "auth.md#in-the-spec";
     BackupFailing: Error, "The backups fail", "runbooks.md#quoratebackupfailing";
     BackupWarning: Warning, "The backups need a look", "runbooks.md#quoratebackupfailing";
@@ -113,6 +114,7 @@ kinds! {
 
     // The spec and the reconciler.
     SpecRefused: Error, "The spec is refused", "runbooks.md#quorateblocked";
+    SectionKept: Warning, "The spec lacks a section that is in force", "cluster-file.md#sections-that-are-left-out";
     Paused: Error, "Repairs are paused", "cluster-file.md#pause";
     NoReconciler: Warning, "Nothing looks after this cluster", "runbooks.md#no-reconciler-runs";
     ReconcilerStalled: Warning, "The reconciler has stalled", "runbooks.md#quoratereconcilerstalled";

@@ -15,6 +15,7 @@ mod kind;
 pub mod kubernetes;
 mod platform;
 mod problem;
+mod protection;
 mod remedy;
 mod rules;
 mod sentence;

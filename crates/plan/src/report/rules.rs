@@ -25,7 +25,7 @@ const MISSING_VOTER_MINUTES: u64 = 10;
 const MAX_NAMED_CERTIFICATES: usize = 5;
 
 /// Among problems of the same severity, those of an earlier rule come first.
-const RULES: [fn(Situation<'_>) -> Vec<Problem>; 13] = [
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 15] = [
     obstacle,
     outage,
     refused_specs,
@@ -39,6 +39,8 @@ const RULES: [fn(Situation<'_>) -> Vec<Problem>; 13] = [
     missing_voters,
     shared_machines,
     retention,
+    super::protection::open_cluster,
+    super::protection::kept_sections,
 ];
 
 pub(super) fn common_problems(

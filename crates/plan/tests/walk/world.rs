@@ -283,6 +283,7 @@ impl World {
             standby: quorate_cluster::standby::WantedStandby::default(),
             delays: quorate_cluster::Delays::default(),
             is_restored: false,
+            defaults: quorate_cluster::Defaults::Former,
         }
     }
 

@@ -418,6 +418,9 @@ pub struct DisruptionBudgetSpec {
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct NetworkPolicySpec {
+    /// Write false to delete the policy, which stays if the section is left out. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
     /// Who may reach the ports for clients and metrics, written like `from` in any `NetworkPolicy`.
     /// Default: all pods of the cluster's namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -108,6 +108,7 @@ impl Paper {
             standby: quorate_cluster::standby::WantedStandby::default(),
             delays: quorate_cluster::Delays::default(),
             is_restored: false,
+            defaults: quorate_cluster::Defaults::Former,
         };
         let seen = Observed {
             now: NOW,

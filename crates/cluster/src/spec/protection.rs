@@ -1,0 +1,147 @@
+//! How a spec takes the place of the one in force. An absent section keeps the protection that is in
+//! force, and only a written value ends it (safety 61).
+
+use super::check::CheckResult;
+use super::{BackupSpec, ClusterSpec, EncryptionSpec, SpecError};
+use crate::Defaults;
+
+impl ClusterSpec {
+    /// The spec that comes into force if this one is accepted. It has the protections of `in_force`
+    /// for which this one has no section, and it has no section for backups or a network policy that
+    /// this one turns off.
+    #[must_use]
+    pub fn succeeding(&self, in_force: Option<&ClusterSpec>) -> ClusterSpec {
+        let mut next = self.clone();
+        if let Some(in_force) = in_force {
+            next.tls = next.tls.or_else(|| in_force.tls.clone());
+            next.network_policy = next.network_policy.or_else(|| in_force.network_policy.clone());
+            next.backup = next.backup.or_else(|| in_force.backup.clone());
+            if let Some((backup, former)) = next.backup.as_mut().zip(in_force.backup.as_ref()) {
+                backup.keep_encryption_of(former);
+            }
+        }
+
+        next.backup.take_if(|backup| !backup.is_enabled());
+        next.network_policy.take_if(|policy| policy.enabled == Some(false));
+        next
+    }
+
+    /// The paths of the sections that [`Self::succeeding`] takes from the spec in force.
+    pub fn kept_sections(&self, in_force: Option<&ClusterSpec>) -> Vec<&'static str> {
+        let next = self.succeeding(in_force);
+        let lacks_encryption = self.backup.as_ref().is_some_and(|own| own.encryption.is_none());
+        let gets_encryption = next.backup.as_ref().is_some_and(BackupSpec::is_encrypted);
+
+        let sections = [
+            ("spec.tls", self.tls.is_none() && next.tls_goal().is_some_and(|goal| goal.uses_tls())),
+            ("spec.backup", self.backup.is_none() && next.backup.is_some()),
+            ("spec.backup.encryption", lacks_encryption && gets_encryption),
+            ("spec.networkPolicy", self.network_policy.is_none() && next.network_policy.is_some()),
+        ];
+        sections.into_iter().filter_map(|(path, is_kept)| is_kept.then_some(path)).collect()
+    }
+
+    /// Checks the result of [`Self::succeeding`] for a cluster with these defaults.
+    ///
+    /// # Errors
+    ///
+    /// A cluster with the safe defaults would store plain backups in a bucket, and does not say so.
+    pub fn check_with_defaults(&self, defaults: Defaults) -> CheckResult {
+        let Some(backup) = &self.backup else { return Ok(()) };
+        if defaults == Defaults::Former
+            || backup.store.bucket().is_none()
+            || backup.encryption.is_some()
+        {
+            return Ok(());
+        }
+
+        Err(SpecError::at(
+            "spec.backup",
+            "whoever can read the bucket could read every key in these backups",
+            "make a key with `age-keygen` and name it as encryption.identityFile (on Kubernetes, \
+             encryption.identitySecret), or write encryption: {enabled: false}",
+        ))
+    }
+}
+
+impl BackupSpec {
+    /// Whether backups are taken. They are in every spec in force that has the section.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled != Some(false)
+    }
+
+    /// Whether the backups are encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.encryption.as_ref().is_some_and(EncryptionSpec::is_enabled)
+    }
+
+    /// A key stays in any store. The decision to have none was made for one store, and ends with it.
+    fn keep_encryption_of(&mut self, former: &BackupSpec) {
+        if self.encryption.is_none() && (former.is_encrypted() || former.store == self.store) {
+            self.encryption.clone_from(&former.encryption);
+        }
+    }
+}
+
+impl EncryptionSpec {
+    /// Whether this section asks for encryption.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled != Some(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "encryption: {identityFile: /key}";
+    const NO_KEY: &str = "encryption: {enabled: false}";
+
+    fn spec(fields: &str) -> ClusterSpec {
+        serde_yaml::from_str(&format!("{{{fields}}}")).unwrap()
+    }
+
+    fn backups(bucket: &str, more: &str) -> String {
+        format!("backup: {{store: {{s3: {{bucket: {bucket}}}}}, {more}}}")
+    }
+
+    #[test]
+    fn an_absent_section_keeps_what_is_in_force() {
+        let in_force = spec(&format!("tls: {{}}, networkPolicy: {{}}, {}", backups("a", KEY)));
+        assert_eq!(spec("").succeeding(Some(&in_force)), in_force);
+        assert_eq!(
+            spec("").kept_sections(Some(&in_force)),
+            ["spec.tls", "spec.backup", "spec.networkPolicy"]
+        );
+        assert!(in_force.kept_sections(Some(&in_force)).is_empty());
+
+        let moved = spec(&format!("tls: {{}}, networkPolicy: {{}}, {}", backups("b", "")));
+        assert_eq!(moved.succeeding(Some(&in_force)).backup, spec(&backups("b", KEY)).backup);
+        assert_eq!(moved.kept_sections(Some(&in_force)), ["spec.backup.encryption"]);
+    }
+
+    #[test]
+    fn a_written_value_ends_it_for_good() {
+        let in_force = spec(&format!("networkPolicy: {{}}, {}", backups("a", KEY)));
+        let ended = spec("networkPolicy: {enabled: false}, backup: {enabled: false}");
+        assert_eq!(ended.succeeding(Some(&in_force)), spec(""));
+        assert_eq!(ended.succeeding(None), spec(""));
+
+        let plain = spec(&backups("a", NO_KEY)).succeeding(Some(&in_force));
+        assert!(!plain.backup.as_ref().unwrap().is_encrypted());
+        assert_eq!(spec(&backups("a", "")).succeeding(Some(&plain)), plain);
+    }
+
+    #[test]
+    fn backups_of_a_new_cluster_to_a_bucket_need_a_key_or_a_written_refusal() {
+        let check = |fields: &str, in_force: &str, defaults| {
+            spec(fields).succeeding(Some(&spec(in_force))).check_with_defaults(defaults).is_ok()
+        };
+        assert!(!check(&backups("a", ""), "", Defaults::Safe));
+        assert!(check(&backups("a", ""), "", Defaults::Former));
+        assert!(check(&backups("a", KEY), "", Defaults::Safe));
+        assert!(check(&backups("a", NO_KEY), "", Defaults::Safe));
+        assert!(check("backup: {store: {path: /b}}", "", Defaults::Safe));
+        assert!(!check(&backups("b", ""), &backups("a", NO_KEY), Defaults::Safe));
+    }
+}
