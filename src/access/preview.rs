@@ -53,14 +53,16 @@ pub(crate) async fn preview(
     checks::check_engine_of_data(&engine, &home)?;
     let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
     let goal = spec.spec.tls_goal().unwrap_or_default();
+    let enables_auth = spec.spec.enables_auth();
     if is_founded {
         let is_auth_enabled = Some(spec.spec.auth.as_ref().is_some_and(AuthSpec::is_enabled));
         let (is_settled, nodes) = (tls.previous_stage.is_none(), &spec.node_names());
         let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
-        progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
+        let situation = TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };
+        progress.move_tls(situation);
         tls = progress.tls;
     } else {
-        tls.stage = founding_stage(&goal, &tls.stage);
+        tls.stage = founding_stage(&goal, &tls.stage, enables_auth);
     }
     let note = |text: &str| show_finding(Finding::Note(text.to_owned()));
     if spec.spec.auth.is_some() || home.read_status::<AuthStatus>()?.is_some() {

@@ -121,7 +121,7 @@ impl HostSpec {
             .tls_goal()
             .filter(|_| self.adopted_cluster.is_none() || self.given.has_adopted_certificates())
             .unwrap_or_default();
-        founding_stage(&goal, &TlsStage::default())
+        founding_stage(&goal, &TlsStage::default(), self.given.enables_auth())
     }
 
     /// This spec as the first one in force.

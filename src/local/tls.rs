@@ -52,7 +52,8 @@ impl LocalExecutor {
             if let Some(why) = self.certificates.error() {
                 return Err(CertificateError(why.clone()).into());
             }
-            (status.stage, status.previous_stage) = (founding_stage(&goal, &recorded.stage), None);
+            status.stage = founding_stage(&goal, &recorded.stage, spec.enables_auth());
+            status.previous_stage = None;
         }
         let clients: BTreeSet<_> =
             request.loaded.iter().flatten().flat_map(|it| &it.plain_text_clients).collect();

@@ -9,13 +9,14 @@ use quorate_testkit::member::Engine;
 use quorate_testkit::process::kill_all_of;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
+use quorate_testkit::{on_both_engines, on_embedded, on_etcd, wire};
 
 use crate::tls::tls_endpoints;
 
 on_both_engines![
     users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled,
     a_recovery_from_the_backups_does_not_bring_back_a_removed_user,
+    neither_a_missing_password_nor_plain_text_lets_anybody_in,
 ];
 
 on_embedded![a_password_is_enough_where_certificates_are_optional];
@@ -100,6 +101,29 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user(engine: Engine
     expect(&cluster, "users/alice", "put a b", "permission denied");
 }
 
+fn neither_a_missing_password_nor_plain_text_lets_anybody_in(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 1);
+    let password = cluster.home.dir().join("password");
+    let role = "{name: app, permissions: [{prefix: /a/, access: ReadWrite}]}";
+    let bob = format!("{{name: bob, roles: [root], passwordFile: {}}}", password.display());
+    let auth = format!("auth: {{roles: [{role}], users: [{bob}, {{name: alice, roles: [app]}}]}}");
+    cluster.declare(&["tls: {client: {mode: Preferred}}", &auth]);
+    cluster.start_up(&[]);
+
+    // A stranger tries from before the bootstrap until plain text is served.
+    eventually("plain text to be served", SOON * 3, || {
+        let error = wire::put(&cluster.endpoints(), "planted", b"value").unwrap_err();
+        if error.contains("user name is empty") { Ok(()) } else { Err(error) }
+    });
+    cluster.with_up(|up| up.wait_for_line("write the password into it", SOON));
+    expect(&cluster, "users/alice", "put /a/1 1", "OK");
+    expect(&cluster, "users/alice", "put /b/1 1", "permission denied");
+    expect(&cluster, "root", "user get bob", "not found");
+
+    write_whole(&password, "secret");
+    expect(&cluster, "client", "--user=bob:secret put /b/1 1", "OK");
+}
+
 /// Starts an `up` on which certificates are optional, and returns the missing file of a password.
 fn with_optional_certificates(engine: Engine) -> (Cluster, PathBuf) {
     let cluster = Cluster::declared_on(engine, 1);
@@ -124,10 +148,9 @@ fn a_password_is_enough_where_certificates_are_optional(engine: Engine) {
     let put = |more: &[&str]| {
         etcdctl(3, &tls_endpoints(&cluster), &[&[&ca, "put", "a", "b"], more].concat())
     };
-    // Without the password, authentication stays disabled, so certificates have to stay required.
     cluster.with_up(|up| up.wait_for_line("write the password into it", SOON));
     assert_ne!(put(&[]).code, Some(0));
-    assert!(!cluster.printed().contains("certificates are optional"));
+    expect(&cluster, "client", "put a b", "permission denied");
 
     write_whole(&password, "secret");
     eventually("a login without a certificate", SOON, || {

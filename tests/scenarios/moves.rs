@@ -83,25 +83,28 @@ fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed(engine
 
     // It is now like a standby of 0.2.
     declare(preferred, false);
-    says(&standby, 3, "only until its promotion");
+    says(&standby, 3, "cannot be promoted while its own ports do not");
     let (url, file) = (&standby.endpoints()[0], standby.home.dir().join("all.db"));
     assert!(wire::local_keys(url, "key").unwrap_err().contains("requires a client certificate"));
     for command in [["snapshot", "save", file.to_str().unwrap()], ["promote", "--force", "-y"]] {
         let ran = Ran::of(quorate_binary(), &[&command[..], &["--endpoints", url]].concat());
         assert!(ran.text().contains("requires a client certificate"), "{}", ran.text());
     }
-    declare("", false);
+    declare("tls: {peer: {mode: Disabled}, client: {mode: Disabled}}", false);
     standby.told_in_order(&["WeakerThanSource"]);
     declare(preferred, false);
+    for command in [&["promote", "-y"][..], &["promote", "--force", "-y"]] {
+        let ran = standby.quorate(command);
+        assert!(ran.text().contains("obstacle: the promotion would let in"), "{}", ran.text());
+    }
+    standby.declare(&[preferred]);
+    says(&standby, 3, "would let in those whom the source refuses");
+    assert!(wire::local_keys(url, "key").unwrap_err().contains("requires a client certificate"));
+
+    declare("tls: {}", false);
     promote(&standby);
     says(&standby, 3, "the former source still runs");
-    eventually("the exposure, as a problem of its own", SOON, || {
-        let problems = standby.try_status()?.1.problems;
-        let is_told = problems.iter().any(|it| {
-            it.severity == "error" && it.cause.contains("this cluster serves clients without one")
-        });
-        if is_told { Ok(()) } else { Err(format!("{problems:#?}")) }
-    });
+    assert!(wire::local_keys(url, "key").is_err());
 }
 
 #[test]

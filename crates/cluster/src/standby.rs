@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Wanted;
 use crate::spec::{StandbyClients, StandbySpec};
-use crate::tls::{TlsMode, TlsStage};
+use crate::tls::TlsStage;
 
 /// What a reconciler persists of a cluster while it is a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a stored fact of its own")]
 pub struct StandbyRecord {
     /// The last `spec.standby` that was in force.
     pub spec: StandbySpec,
@@ -23,6 +24,9 @@ pub struct StandbyRecord {
     /// Whether the members have yet to reach the source. Nothing in their data says then that they are a standby.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_source: bool,
+    /// Whether only `spec.standby` has the members refuse clients without a certificate, as the source does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guards_clients: bool,
 }
 
 impl StandbyRecord {
@@ -39,10 +43,10 @@ impl StandbyRecord {
         match given {
             Some(given) => holds_relay
                 .then(|| StandbySpec { clients: Some(StandbyClients::Relay), ..given.clone() }),
-            // Only a member that knows the source can lift the fence, and an empty one would let everybody in.
-            None => {
-                (holds_relay || self.is_switching || self.awaits_source).then(|| self.spec.clone())
-            }
+            // Only a member that knows the source can lift the fence, and an empty or a guarded one would let
+            // everybody in.
+            None => (holds_relay || self.is_switching || self.awaits_source || self.guards_clients)
+                .then(|| self.spec.clone()),
         }
     }
 }
@@ -92,10 +96,10 @@ pub enum CertificateCheck {
 impl TlsStage {
     /// Whether the client ports or the peer ports check less than in the `other` stage.
     pub fn checks_less_than(&self, other: &TlsStage) -> bool {
-        let clients = |it: &TlsStage| match it.client {
-            TlsMode::Required if it.requires_certificates() => CertificateCheck::Required,
-            _ if it.client_certificates => CertificateCheck::Optional,
-            _ => CertificateCheck::None,
+        let clients = |stage: &TlsStage| match (stage.refuses_strangers(), stage.client_certificates) {
+            (true, _) => CertificateCheck::Required,
+            (false, true) => CertificateCheck::Optional,
+            (false, false) => CertificateCheck::None,
         };
         clients(self) < clients(other) || self.peer < other.peer
     }

@@ -124,6 +124,11 @@ impl TlsStage {
         self.client_certificates && !self.optional_certificates
     }
 
+    /// Whether no client is served without a certificate, in plain text either.
+    pub fn refuses_strangers(&self) -> bool {
+        self.client == TlsMode::Required && self.requires_certificates()
+    }
+
     /// Whether the members need certificates.
     pub fn uses_tls(&self) -> bool {
         (self.peer, self.client) != (TlsMode::Disabled, TlsMode::Disabled)

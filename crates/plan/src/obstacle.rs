@@ -369,7 +369,7 @@ Obstacle::ReadRefused(answer) => {
                 "the spec has no relay any more, but clients may use it, so it goes on".into()
             }
             Obstacle::WeakerThanSource => {
-                "spec.tls is not followed, because it would let in those whom the source refuses"
+                "the spec is not followed, because it would let in those whom the source refuses"
                     .into()
             }
             Obstacle::RemediationDisabled { node, cause: MemberLoss::Evidence(evidence) } => {
@@ -520,7 +520,7 @@ Obstacle::ReadRefused(answer) => {
                  and give spec.standby clients: ReadOnly and endRelay: true",
             )],
             Obstacle::WeakerThanSource => vec![Remedy::edit_spec(
-                "take the change back, or set spec.standby.allowWeakerProtection",
+                "take the change back, require certificates in spec.tls, or set spec.standby.allowWeakerProtection",
             )],
             Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => vec![
                 Remedy::edit_spec("correct the spec, and the node is started again at once"),

@@ -24,7 +24,18 @@ pub fn record_standby(wanted: &Wanted, observed: &Observed) -> Option<RolloutRec
             return Some(StandbyRecord { is_switching, awaits_source, ..recorded?.clone() });
         };
         let source_requires_certificates = status.source_requires_certificates;
-        Some(StandbyRecord { spec, is_switching, source_requires_certificates, awaits_source })
+        let refuses_strangers =
+            wanted.options.tls.as_ref().is_some_and(|tls| tls.stage.refuses_strangers());
+        let guards_clients = source_requires_certificates
+            && !refuses_strangers
+            && spec.allow_weaker_protection != Some(true);
+        Some(StandbyRecord {
+            spec,
+            is_switching,
+            source_requires_certificates,
+            awaits_source,
+            guards_clients,
+        })
     });
     (standby != record.standby && observed.rollout.unreadable.is_none())
         .then(|| RolloutRecord { standby, ..record.clone() })
@@ -40,6 +51,12 @@ pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option
     if record.is_some_and(|it| it.holds_relay(standby.given.as_ref())) {
         return Some(Step::Blocked { why: Obstacle::RelayInUse });
     }
+    // With a goal that requires certificates, the members have to go on moving towards it.
+    let is_guard_removed = standby.given.is_none() && record.is_some_and(|record| record.guards_clients);
+    if is_guard_removed && !standby.tls_goal.refuses_strangers() {
+        return Some(Step::Blocked { why: Obstacle::WeakerThanSource });
+    }
+
     // The copy still has the source's keys after `spec.standby` was removed.
     let spec = standby.given.as_ref().or(record.map(|it| &it.spec));
     let is_allowed = spec.is_some_and(|it| it.allow_weaker_protection == Some(true));

@@ -1,7 +1,8 @@
 //! Applies `spec.auth` to a cluster (safety 41).
 //!
 //! The reconciler is the user root by its certificate. So authentication is enabled last, and only
-//! while every member verifies client certificates. It is disabled first.
+//! while every member verifies client certificates. It is disabled first. A password that is missing,
+//! or a change that is refused, holds up nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -91,7 +92,7 @@ pub struct AuthTarget<'a> {
     pub endpoints: &'a [String],
     /// The ID that the answers have to carry.
     pub cluster: ClusterId,
-    /// Whether all members are healthy and verify client certificates.
+    /// Whether all members verify client certificates.
     pub may_enable: bool,
     /// Whether all members require the client certificates that the spec asks for.
     pub may_disable: bool,
@@ -151,7 +152,7 @@ impl AuthReconciler {
         let (phase, fault) = match (result, unreadable) {
             (_, Some(fault)) => (AuthPhase::Blocked, Some(fault)),
             (Ok(true), None) => (AuthPhase::Applied, None),
-            (Err(error @ ClientError::Other { .. }), None) if !error.is_ambiguous() => {
+            (Err(error), None) if is_lasting(&error) => {
                 let fix = "see the log of that member, and bring all members up to date";
                 (AuthPhase::Blocked, Some(Fault::new(error.to_string(), fix)))
             }
@@ -186,7 +187,7 @@ impl AuthReconciler {
             let user = self.verified.keys().nth(self.last_recheck).cloned();
             self.verified.retain(|it, _| Some(it) != user.as_ref());
         }
-        let mut pass = Pass { client, endpoint, declared, made, started_at: None };
+        let mut pass = Pass { client, endpoint, declared, made, started_at: None, refusal: None };
         if is_enabled && !spec.is_enabled() {
             if !target.may_disable {
                 return Ok(false);
@@ -195,10 +196,9 @@ impl AuthReconciler {
             status.enabled = false;
         }
         let mut is_complete = pass.apply_accounts(status).await?;
-        let has_all_passwords = declared.passwords.values().all(Result::is_ok);
         if spec.is_enabled() && !status.enabled {
-            // A user that is still missing would be locked out.
-            if is_complete && has_all_passwords && target.may_enable {
+            // A user that can be added and is still missing would be locked out.
+            if is_complete && target.may_enable && !pass.has_failed_to_add_root() {
                 pass.make(AuthChange::Enable).await?;
                 status.enabled = true;
             } else {
@@ -211,7 +211,7 @@ impl AuthReconciler {
         if !pass.made.is_empty() {
             self.last_state = Some((target.cluster, client.auth_state(endpoint).await?.1));
         }
-        Ok(is_complete)
+        pass.refusal.map_or(Ok(is_complete), |refusal| Err(refusal.error))
     }
 
     /// A password cannot be read, so it is tried, and changed only if it is refused. Returns
@@ -248,7 +248,7 @@ impl AuthReconciler {
                 };
                 if !changes.is_empty() {
                     for change in changes {
-                        pass.make(change).await?;
+                        pass.make_unless_refused(change).await?;
                     }
                     is_complete = false;
                     continue;
@@ -261,6 +261,17 @@ impl AuthReconciler {
     }
 }
 
+/// Whether a member has refused a call for a reason that waiting does not end.
+fn is_lasting(error: &ClientError) -> bool {
+    matches!(error, ClientError::Other { .. }) && !error.is_ambiguous()
+}
+
+/// A change that a member has refused for good.
+struct RefusedChange {
+    change: AuthChange,
+    error: ClientError,
+}
+
 /// The calls of one turn.
 struct Pass<'a> {
     client: &'a Client,
@@ -269,6 +280,8 @@ struct Pass<'a> {
     made: &'a mut Vec<AuthChange>,
     /// When the first change or login was due. Reading does not count, so each pass gets further.
     started_at: Option<Timestamp>,
+    /// The first one of this pass.
+    refusal: Option<RefusedChange>,
 }
 
 impl Pass<'_> {
@@ -289,7 +302,28 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns whether the users and roles are as declared now, apart from their passwords.
+    /// Returns whether the change was made. A refusal is kept for the end of the pass, because the
+    /// changes after it may be those that take access away.
+    async fn make_unless_refused(&mut self, change: AuthChange) -> Result<bool, ClientError> {
+        match self.make(change.clone()).await {
+            Err(error) if is_lasting(&error) => {
+                self.refusal.get_or_insert(RefusedChange { change, error });
+                Ok(false)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Root's changes come first, so a refusal of one of them is the first one.
+    fn has_failed_to_add_root(&self) -> bool {
+        self.refusal.as_ref().is_some_and(|refusal| {
+            matches!(&refusal.change,
+                AuthChange::AddUser(name) | AuthChange::AddRole(name) | AuthChange::GrantRole(name, _)
+                if name == ROOT)
+        })
+    }
+
+    /// Returns whether every change of the users and roles was tried, apart from their passwords.
     async fn apply_accounts(&mut self, status: &mut AuthStatus) -> Result<bool, ClientError> {
         let is_managed =
             |it: &str| it == ROOT || status.users.contains(it) || status.roles.contains(it);
@@ -302,12 +336,17 @@ impl Pass<'_> {
             if self.declared.lacks_password_for(&change, &existing) {
                 continue;
             }
-            self.make(change.clone()).await?;
-            if let AuthChange::DeleteUser(user) = change {
+            if self.make_unless_refused(change.clone()).await?
+                && let AuthChange::DeleteUser(user) = change
+            {
                 status.passwords.remove(&user);
             }
         }
-        status.forget_undeclared(&self.declared.spec);
+
+        // A name whose deletion was refused has to be remembered until it is deleted.
+        if self.refusal.is_none() {
+            status.forget_undeclared(&self.declared.spec);
+        }
         Ok(true)
     }
 }

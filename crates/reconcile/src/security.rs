@@ -36,7 +36,7 @@ pub(crate) async fn advance<E: Executor>(
             && let Some(passwords) = executor.read_passwords(&spec).await
         {
             let Members { client, endpoints, auth, .. } = executor.members(seen);
-            let may_enable = recorded.may_enable_auth(is_done);
+            let may_enable = recorded.may_enable_auth();
             let may_disable = recorded.may_disable_auth(&goal);
             let target = AuthTarget {
                 client,
@@ -52,7 +52,9 @@ pub(crate) async fn advance<E: Executor>(
     let is_auth_enabled =
         if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
     let nodes = &nodes_in_moving_order(observed);
-    progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
+    let enables_auth = executor.spec().enables_auth();
+    let situation = TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };
+    progress.move_tls(situation);
     if progress == recorded { Ok(None) } else { executor.record_security(seen, progress).await }
 }
 

@@ -91,7 +91,8 @@ pub(crate) async fn prepare_tls(
         memory.tls.certificates.outcome = None;
     }
     if is_new {
-        (status.stage, status.previous_stage) = (founding_stage(&goal, &recorded.stage), None);
+        status.stage = founding_stage(&goal, &recorded.stage, cluster.object.spec.enables_auth());
+        status.previous_stage = None;
     }
     let mut status = with_tls_report(cluster, &memory.tls, status);
     status.plain_text_clients = plain_text_clients(raw);

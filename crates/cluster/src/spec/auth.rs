@@ -170,6 +170,11 @@ impl ClusterSpec {
         users.filter(|it| !it.has_password()).map(|it| it.name.clone()).collect()
     }
 
+    /// Whether the reconciler is to enable authentication. A standby has its source's instead.
+    pub fn enables_auth(&self) -> bool {
+        self.standby.is_none() && self.auth.as_ref().is_some_and(AuthSpec::is_enabled)
+    }
+
     pub(super) fn check_auth(&self) -> CheckResult {
         if self.tls_goal().is_some_and(|it| it.optional_certificates)
             && !self.auth.as_ref().is_some_and(AuthSpec::is_enabled)

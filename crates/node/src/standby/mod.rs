@@ -137,7 +137,9 @@ impl Standby {
 
     fn update_treatment(&self) -> MoveState {
         let state = self.state();
-        let guarded = self.source.as_ref().filter(|it| state.is_standby() && it.needs_guard());
+        // A member that has yet to restart with required certificates keeps its guard past a promotion.
+        let may_guard = state.is_standby() || self.requires_certificates.load(Ordering::Relaxed);
+        let guarded = self.source.as_ref().filter(|source| may_guard && source.needs_guard());
         // If the port verifies no certificates, the reconciler has none either, and only its mark tells it apart.
         let is_blind = guarded.is_some_and(|it| it.options.ports.clients == CertificateCheck::None);
         self.requires_certificates.store(guarded.is_some() && !is_blind, Ordering::Relaxed);

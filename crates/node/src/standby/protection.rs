@@ -172,10 +172,10 @@ impl Standby {
                 "the former source required client certificates, and this cluster serves clients without one"
             }
             (Gap::Clients, CertificateCheck::None) => {
-                "the source requires client certificates, but anybody who reaches this cluster can get all keys with `quorate snapshot save`, and fence the source with `quorate promote`"
+                "the source requires client certificates, but anybody who reaches this cluster can get all keys with `quorate snapshot save`"
             }
             (Gap::Clients, _) => {
-                "the source requires client certificates, and this cluster refuses clients without one only until its promotion"
+                "the source requires client certificates, and this cluster cannot be promoted while its own ports do not"
             }
         };
         Some(Fault::new(what, FIX).fixed_by(FixedBy::EditingSpec))
@@ -196,6 +196,16 @@ impl Job {
             Some(Gap::Peers) => "the source's members use TLS",
         };
         fail(format!("nothing is copied, because {what} and this cluster is more open; {FIX}"))
+    }
+
+    /// Fails if a promotion would let in the clients that only a standby refuses.
+    pub(super) fn check_promotion_opens_nothing(&self) -> Result {
+        if !self.source.as_ref().is_some_and(|source| source.needs_guard()) {
+            return Ok(());
+        }
+        fail(format!(
+            "the promotion would let in clients without a certificate, which the source refuses; {FIX}"
+        ))
     }
 
     /// As [`Job::check_later_auth`], by asking now. A source with Quorate's engine ends the former watch when it

@@ -59,10 +59,13 @@ impl Job {
             (_, Phase::Primary | Phase::Copying) => {
                 refuse("the cluster has no whole copy of a source; see its status");
             }
-            (MoveRequest::ForcePromote, _) => {
-                self.commit(MoveStep::ForcePromote(FORCED_BUMP)).await?;
-                tracing::warn!("standby: promoted by force");
-            }
+            (MoveRequest::ForcePromote, _) => match self.check_promotion_opens_nothing() {
+                Ok(()) => {
+                    self.commit(MoveStep::ForcePromote(FORCED_BUMP)).await?;
+                    tracing::warn!("standby: promoted by force");
+                }
+                Err(Failure(why)) => refuse(&why),
+            },
             (MoveRequest::Promote { only_checks, allows_direct_clients, allows_other_tls }, _) => {
                 match self.check(allows_direct_clients, allows_other_tls).await {
                     Ok(_) if only_checks => {}
@@ -91,6 +94,7 @@ impl Job {
             answers.into_iter().filter_map(|it| it.member().err()).collect();
         let members = source.serving_members();
         obstacles.extend(self.check_standby().await.err());
+        obstacles.extend(self.check_promotion_opens_nothing().err());
         if obstacles.is_empty() {
             obstacles.extend(check_source(&members).await.err());
             if let Some(member) =

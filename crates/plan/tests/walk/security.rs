@@ -49,14 +49,15 @@ impl State {
         let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
         if applies_users {
             has_auth = if *wants_auth {
-                has_auth || progress.may_enable_auth(is_settled)
+                has_auth || progress.may_enable_auth()
             } else {
                 has_auth && !progress.may_disable_auth(goal)
             };
         }
         let (is_auth_enabled, nodes) =
             (answers.then_some(has_auth), &["a", "b", "c"].map(Into::into));
-        progress.move_tls(TlsSituation { goal, is_settled, is_auth_enabled, nodes });
+        let enables_auth = *wants_auth;
+        progress.move_tls(TlsSituation { goal, is_settled, enables_auth, is_auth_enabled, nodes });
         State { stage: progress.tls.stage, previous_stage: progress.tls.previous_stage, has_auth }
     }
 
@@ -81,6 +82,16 @@ impl State {
             !wants_protection || !self.is_protected() || next.is_protected(),
             "anybody can read the keys: {case}"
         );
+        let wants_no_strangers = spec.1 || spec.0.refuses_strangers();
+        assert!(
+            !wants_no_strangers || !self.refuses_strangers() || next.refuses_strangers(),
+            "anybody can read the keys in plain text: {case}"
+        );
+    }
+
+    fn refuses_strangers(&self) -> bool {
+        self.has_auth
+            || self.previous_stage.iter().chain([&self.stage]).all(TlsStage::refuses_strangers)
     }
 
     fn is_protected(&self) -> bool {
@@ -120,8 +131,12 @@ fn walk(is_possible: fn(&TlsStage) -> bool) {
 }
 
 #[test]
-fn only_a_recovered_cluster_begins_with_optional_certificates() {
-    let goal = TlsStage::new(Required, Required, true).with_optional_certificates(true);
-    assert!(founding_stage(&goal, &TlsStage::default()).requires_certificates());
-    assert_eq!(founding_stage(&goal, &goal), goal);
+fn only_a_recovered_cluster_lets_in_clients_without_a_certificate_before_it_has_its_users() {
+    let optional = TlsStage::new(Required, Required, true).with_optional_certificates(true);
+    let preferred = TlsStage::new(Required, Preferred, true);
+    for goal in [&optional, &preferred] {
+        assert!(founding_stage(goal, &TlsStage::default(), true).refuses_strangers());
+        assert_eq!(founding_stage(goal, goal, true), *goal);
+    }
+    assert_eq!(founding_stage(&preferred, &TlsStage::default(), false), preferred);
 }

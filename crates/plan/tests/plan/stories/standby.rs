@@ -106,8 +106,35 @@ fn the_tls_of_a_standby_is_not_weakened_below_that_of_its_source() {
         // Members that are restarted without `spec.standby` no longer know the source.
         let given = paper.wanted.standby.given.clone();
         declare(&mut paper, given);
-        status(&mut paper).source_requires_certificates = false;
-        declare(&mut paper, None);
-        assert_eq!(next_step(&paper.wanted, &paper.seen), step);
+        let (has_source, _) = declare(&mut paper, None);
+        assert_eq!(has_source, present == Preferred, "{present:?} to {goal:?}");
+        if !has_source {
+            status(&mut paper).source_requires_certificates = false;
+            declare(&mut paper, None);
+            assert_eq!(next_step(&paper.wanted, &paper.seen), step);
+        }
     }
+}
+
+#[test]
+fn a_standby_that_guards_its_ports_keeps_its_source_until_they_require_certificates() {
+    let stage = |client| TlsStage::new(TlsMode::Required, client, true);
+    let enter = |paper: &mut Paper, client| {
+        paper.wanted.options.tls = paper.wanted.clone().with_tls(&stage(client), "/tls").options.tls;
+    };
+    let mut paper = following(StandbyClients::ReadOnly);
+    enter(&mut paper, TlsMode::Preferred);
+    paper.wanted.standby.tls_goal = stage(TlsMode::Preferred);
+    status(&mut paper).source_requires_certificates = true;
+    declare(&mut paper, Some(spec(StandbyClients::ReadOnly)));
+
+    assert_eq!(declare(&mut paper, None), (true, false));
+    assert_eq!(paper.blocked(), "WeakerThanSource");
+
+    paper.wanted.standby.tls_goal = stage(TlsMode::Required);
+    assert_eq!(declare(&mut paper, None), (true, false));
+    assert_eq!(next_step(&paper.wanted, &paper.seen), Step::Done);
+
+    enter(&mut paper, TlsMode::Required);
+    assert_eq!(declare(&mut paper, None), (false, false));
 }
