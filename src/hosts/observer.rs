@@ -13,7 +13,6 @@ use quorate_cluster::{
     ClusterRecord, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
 };
 use quorate_io::clock::Clock;
-use quorate_io::tls::managed::BundleName;
 use quorate_node::home::ProcessRef;
 use quorate_plan::authority::Authority;
 use quorate_reconcile::certificates::Certificates;
@@ -131,7 +130,7 @@ impl HostObserver {
 
     /// Reads this host's certificates. If that fails, the calls that need them do too.
     pub(super) fn load_certificates(&mut self) {
-        let names = [BundleName::Members, BundleName::Root];
+        let names = Certificates::LOADED_BUNDLES;
         let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
         if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
             self.surveyor.clients.set_tls(&self.certificates.root);

@@ -12,7 +12,7 @@ use quorate_io::tls::managed::{
 };
 use quorate_plan::Step;
 use quorate_reconcile::Outcome;
-use quorate_reconcile::certificates::unix_time;
+use quorate_reconcile::certificates::{Renewal, unix_time};
 
 use super::adoption::certificates::{peer_rules, read_adopted};
 use super::agent::Agent;
@@ -86,7 +86,8 @@ impl Agent {
                     ..HostCertificates::default()
                 },
             });
-            let outcome = renewed.map(|it| (it.phase, it.ca)).map_err(|it| it.0);
+            let spec = &self.observer.spec().given;
+            let outcome = renewed.map(|next| Renewal::of(&next, spec)).map_err(|error| error.0);
             self.observer.certificates.outcome = Some(outcome);
         }
         self.local.load_certificates();

@@ -10,7 +10,7 @@ use quorate_io::tls::managed::{
     BundleName, Bundles, CertificateError, CertificateRequest, Issuer, Reconciled,
 };
 use quorate_plan::security::founding_stage;
-use quorate_reconcile::certificates::{renew, request_for, unix_time};
+use quorate_reconcile::certificates::{Certificates, Renewal, renew, request_for, unix_time};
 
 use super::observe::read_config;
 use super::{LocalError, LocalExecutor, network, process};
@@ -44,7 +44,7 @@ impl LocalExecutor {
                     &request,
                     spec.is_paused(),
                 )?;
-                Ok((renewed.phase, renewed.ca))
+                Ok(Renewal::of(&renewed, spec))
             })
             .map(|it| it.map_err(|CertificateError(why)| why));
 
@@ -97,7 +97,7 @@ impl LocalExecutor {
         spec: &ClusterSpec,
         wanted: &Wanted,
     ) -> Result<CertificateRequest, LocalError> {
-        let mut request = request_for(spec);
+        let mut request = request_for(spec, wanted.defaults);
         let mut urls: Vec<_> = wanted.nodes.values().map(|it| it.peer_url.clone()).collect();
         for node in self.home.nodes()? {
             let home = self.home.node_home(&node);
@@ -142,7 +142,7 @@ impl LocalExecutor {
 
     /// Reads the certificates with which the members are called. If that fails, the calls do too.
     pub(crate) fn load_certificates(&mut self) {
-        let names = [BundleName::Members, BundleName::Root];
+        let names = Certificates::LOADED_BUNDLES;
         let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
         if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
             self.client.set_tls(self.certificates.root.clone());

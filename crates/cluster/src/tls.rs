@@ -262,7 +262,7 @@ pub struct TlsStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct TlsFault {
-    /// `Unusable`, `HeldForAuth`, `Expiring`, `Expired` or `FormerCaExpiring`.
+    /// `Unusable`, `HeldForAuth`, `Expiring`, `Expired`, `FormerCaExpiring` or `TrustsMoreThanIssuer`.
     #[schemars(with = "String")]
     pub kind: TlsFaultKind,
     /// The cause and the fix.
@@ -281,6 +281,8 @@ pub enum TlsFaultKind {
     Expired,
     /// A former CA that clients may still use is about to expire. This is only a warning.
     FormerCaExpiring,
+    /// The members trust further CAs, and the spec has not chosen that. This is only a warning.
+    TrustsMoreThanIssuer,
     /// The issuer provides nothing usable, or a later release has written another word.
     #[serde(other)]
     Unusable,
@@ -302,7 +304,7 @@ impl TlsStatus {
 
     /// Adds a fault. The first one that is no mere warning becomes `problem`.
     pub fn add_fault(&mut self, kind: TlsFaultKind, fault: Fault) {
-        if kind != TlsFaultKind::FormerCaExpiring {
+        if !matches!(kind, TlsFaultKind::FormerCaExpiring | TlsFaultKind::TrustsMoreThanIssuer) {
             self.problem.get_or_insert_with(|| fault.to_string());
         }
         self.faults.push(TlsFault { kind, fault });

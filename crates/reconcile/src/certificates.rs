@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::peer::PeerClient;
-use quorate_cluster::spec::ClusterSpec;
+use quorate_cluster::spec::{ClusterSpec, TrustedCas};
 use quorate_cluster::tls::{TlsFaultKind, TlsMode, TlsStage, TlsStatus};
-use quorate_cluster::{Fault, FixedBy, Wanted};
+use quorate_cluster::{Defaults, Fault, FixedBy, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{
-    self, Bundles, CertificateError, CertificateRequest, Expiring, Expiry, Issuer, Purpose,
+    self, BundleName, Bundles, CertificateError, CertificateRequest, Expiring, Expiry, Issuer, Purpose,
     Reconciled, RotationPhase,
 };
 use quorate_plan::{Step, StopReason};
@@ -33,11 +33,33 @@ pub struct Certificates {
     /// Calls the peer ports with them.
     pub peer_client: PeerClient,
     expiries: BTreeSet<Expiry>,
-    /// The phase and the issuing CA after the last attempt to reconcile them, or why it failed.
-    pub outcome: Option<Result<(RotationPhase, Option<String>), String>>,
+    /// The result of the last attempt to reconcile them, or why it failed.
+    pub outcome: Option<Result<Renewal, String>>,
+}
+
+/// What is reported of certificates that were reconciled.
+#[derive(Clone, Debug)]
+pub struct Renewal {
+    phase: RotationPhase,
+    /// The fingerprint of the issuing CA.
+    ca: Option<String>,
+    /// The name of a trusted CA that is not the issuer, unless the spec has chosen to trust such CAs.
+    unchosen_ca: Option<String>,
+}
+
+impl Renewal {
+    /// The report of this result for this spec.
+    pub fn of(reconciled: &Reconciled, spec: &ClusterSpec) -> Renewal {
+        let unchosen_ca = reconciled.further_ca.clone().filter(|_| spec.chosen_trust().is_none());
+        Renewal { phase: reconciled.phase, ca: reconciled.ca.clone(), unchosen_ca }
+    }
 }
 
 impl Certificates {
+    /// The bundles that a reconciler calls the members with, and whose expiries it reports.
+    pub const LOADED_BUNDLES: [BundleName; 3] =
+        [BundleName::Members, BundleName::Root, BundleName::Client];
+
     /// Uses these bundles from now on. Returns whether they differ from the former ones.
     pub fn replace(&mut self, bundles: Bundles, server_name: Option<String>) -> bool {
         if bundles == self.bundles {
@@ -91,7 +113,7 @@ impl Certificates {
     /// Whether nothing is expected to change soon.
     pub fn are_settled(&self) -> bool {
         use RotationPhase::{KeepingFormerCa, Settled};
-        matches!(self.outcome, None | Some(Ok((KeepingFormerCa | Settled, _))))
+        matches!(self.outcome, None | Some(Ok(Renewal { phase: KeepingFormerCa | Settled, .. })))
     }
 
     /// Fills in all of `status` but its stages and the plain-text clients. `is_held_for_auth` is for
@@ -100,11 +122,11 @@ impl Certificates {
         status.phase = match &self.outcome {
             Some(Err(_)) => TlsStatus::BLOCKED.to_owned(),
             _ if !status.has_reached(goal) => TlsStatus::MOVING.to_owned(),
-            Some(Ok((phase, _))) => format!("{phase:?}"),
+            Some(Ok(renewal)) => format!("{:?}", renewal.phase),
             None => "Settled".to_owned(),
         };
         match &self.outcome {
-            Some(Ok((_, ca))) => status.ca.clone_from(ca),
+            Some(Ok(renewal)) => status.ca.clone_from(&renewal.ca),
             Some(Err(_)) => {}
             None => status.ca = None,
         }
@@ -121,6 +143,16 @@ impl Certificates {
                 not log in";
             let fault = Fault::new(cause, "write auth: {enabled: false}, or keep the certificates");
             status.add_fault(TlsFaultKind::HeldForAuth, fault.fixed_by(FixedBy::EditingSpec));
+        }
+        if let Some(Ok(Renewal { unchosen_ca: Some(ca), .. })) = &self.outcome {
+            let cause = format!(
+                "the members trust {ca}, which is not their issuer, so it and every CA below it can \
+                 issue a certificate for root or a member"
+            );
+            let fix = "write spec.tls.trust: Issuer once all clients have certificates of the \
+                issuer, or All to keep this";
+            let fault = Fault::new(cause, fix).fixed_by(FixedBy::EditingSpec);
+            status.add_fault(TlsFaultKind::TrustsMoreThanIssuer, fault);
         }
         let none = BTreeSet::new();
         report_expiries(
@@ -163,14 +195,15 @@ fn report_expiries(status: &mut TlsStatus, expiries: &BTreeSet<Expiry>, now: Dur
     }
 }
 
-/// The part of a request that follows from the spec alone.
-pub fn request_for(spec: &ClusterSpec) -> CertificateRequest {
+/// The part of a request that follows from the spec and the cluster's defaults.
+pub fn request_for(spec: &ClusterSpec, defaults: Defaults) -> CertificateRequest {
     CertificateRequest {
         names: spec.tls_names().to_vec(),
         // These are for clients on a member's own host, and for forwarded ports.
         optional_names: ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into(),
         users: spec.certificate_users(),
         former_ca_days: spec.former_ca_days(),
+        trusts_all_given_cas: spec.trusted_cas(defaults) == TrustedCas::All,
         ..CertificateRequest::default()
     }
 }
@@ -230,7 +263,7 @@ mod tests {
     fn request() -> CertificateRequest {
         CertificateRequest {
             member_hosts: ["host".to_owned()].into(),
-            ..request_for(&ClusterSpec::default())
+            ..request_for(&ClusterSpec::default(), Defaults::Safe)
         }
     }
 

@@ -158,6 +158,7 @@ pub(super) fn root_connector(
     let issuer = read_adopted(settings, std::slice::from_ref(stage))?;
     let request = CertificateRequest {
         peer_rules: Some(PeerRules::default()),
+        trusts_all_given_cas: true,
         ..CertificateRequest::default()
     };
     reconcile(&Bundles::default(), &issuer, &request, unix_time())?

@@ -332,7 +332,7 @@ fn to_tls_spec(stage: &TlsStage) -> TlsSpec {
         peer: unless_default(stage.peer).map(|it| PeerTlsSpec { mode: Some(it) }),
         client: Some(client).filter(|it| *it != ClientTlsSpec::default()),
         issuer: Some(IssuerSpec { adopted: Some(AdoptedIssuerSpec {}), ..IssuerSpec::default() }),
-        former_ca_days: None,
+        ..TlsSpec::default()
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn check(spec: &ClusterSpec, home: &ClusterHome) -> Option<Finding> {
 pub(super) async fn check_ca(spec: &ClusterSpec, installation: &Installation) -> Option<Finding> {
     let Installation { wanted, ca, home, .. } = installation;
     let ca = ca.clone().filter(|_| !home.bundle_dir(&BundleName::Ca).exists())?;
-    let mut request = request_for(spec);
+    let mut request = request_for(spec, wanted.defaults);
     let hosts = wanted.nodes.values().filter_map(|it| host_of(&it.peer_url));
     request.member_hosts.extend(hosts.clone().map(|it| it.trim_matches(['[', ']']).to_owned()));
     let issuer = Issuer::Shared(Bundle([(AUTHORITY_FILE.to_owned(), ca)].into()));

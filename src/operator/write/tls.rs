@@ -6,9 +6,9 @@ use kube::ResourceExt;
 use quorate_cluster::Process;
 use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus};
 use quorate_io::clock::Clock;
-use quorate_io::tls::managed::{BundleName, Bundles, CertificateRequest, RotationPhase};
+use quorate_io::tls::managed::{BundleName, Bundles, CertificateRequest};
 use quorate_plan::security::founding_stage;
-use quorate_reconcile::certificates::{renew, request_for};
+use quorate_reconcile::certificates::{Renewal, renew, request_for};
 use serde_json::json;
 
 use super::Writer;
@@ -201,7 +201,7 @@ async fn renew_certificates(
     writer: &mut Writer,
     raw: &RawObservation,
     replaces: Option<String>,
-) -> Result<(RotationPhase, Option<String>), PodsError> {
+) -> Result<Renewal, PodsError> {
     let request = certificate_request(cluster, raw);
     let stored: StoredSecrets = read_bundles(cluster, reader, request.bundle_names()).await?;
     let known = stored.bundles().completed_from(&memory.tls.certificates.bundles);
@@ -224,9 +224,10 @@ async fn renew_certificates(
         );
         memory.problems.notice = Some(Notice { reason: "NewCa", message });
     }
+    let renewal = Renewal::of(&next, &cluster.object.spec);
     use_bundles(cluster, &mut memory.tls, reader, next.bundles);
     report_missing_service_name(cluster, memory);
-    Ok((next.phase, next.ca))
+    Ok(renewal)
 }
 
 /// This is a warning and no refusal, because all clients may connect under other names.
@@ -247,7 +248,8 @@ fn report_missing_service_name(cluster: &Cluster, memory: &mut Memory) {
 }
 
 fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRequest {
-    let mut request = request_for(&cluster.object.spec);
+    let defaults = cluster.resolve_spec().map(|wanted| wanted.defaults).unwrap_or_default();
+    let mut request = request_for(&cluster.object.spec, defaults);
     let (members, namespace) = (cluster.names.host_name("*"), &cluster.names.namespace);
     let domain = &cluster.dns_domain;
     request.optional_names.push(format!("{members}.{domain}"));

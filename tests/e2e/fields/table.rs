@@ -125,6 +125,7 @@ fn cluster(bed: &Names) -> Vec<Field> {
         field("tls.client.certificates").by(TLS_SECRETS).not_followed(json!("Optional"), "tls.client.certificates", "Required"),
         field("tls.client.names").by(TLS_ROTATION).not_followed(json!(["a:1"]), "tls.client.names[0]", "DNS name"),
         field("tls.formerCaDays").by(TLS_ROTATION),
+        field("tls.trust").wrong(json!("Root"), "Unsupported value"),
         field("tls.issuer.secrets.server").by(TLS_SECRETS),
         field("tls.issuer.secrets.peer").by(TLS_SECRETS),
         field("tls.issuer.secrets.root").by(TLS_SECRETS),

@@ -46,10 +46,21 @@ impl Ca {
     }
 
     pub(crate) fn new_with(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Ca {
-        let (dir, mut params) = (tempfile::tempdir().unwrap(), params(name, &[]));
+        let mut params = params(name, &[]);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         change(&mut params);
-        let issuer = CertifiedIssuer::self_signed(params, new_key()).unwrap();
+        Ca::of(CertifiedIssuer::self_signed(params, new_key()).unwrap())
+    }
+
+    /// An intermediate CA below this one.
+    pub(crate) fn issue_ca(&self, name: &str) -> Ca {
+        let mut params = params(name, &[]);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Ca::of(CertifiedIssuer::signed_by(params, new_key(), &self.issuer).unwrap())
+    }
+
+    fn of(issuer: CertifiedIssuer<'static, KeyPair>) -> Ca {
+        let dir = tempfile::tempdir().unwrap();
         let cert = write(&dir, "ca.pem", issuer.pem());
         let key = write(&dir, "ca-key.pem", issuer.key().serialize_pem());
         Ca { issuer, dir, own: Pair { cert, key } }

@@ -5,6 +5,7 @@ mod certificates;
 mod clusters;
 mod connections;
 mod discovery;
+mod issuers;
 mod rotation;
 mod settings;
 mod upgrade;

@@ -14,6 +14,9 @@ impl ClusterSpec {
         let mut next = self.clone();
         if let Some(in_force) = in_force {
             next.tls = next.tls.or_else(|| in_force.tls.clone());
+            if let Some((tls, former)) = next.tls.as_mut().zip(in_force.tls.as_ref()) {
+                tls.keep_trust_of(former);
+            }
             next.network_policy = next.network_policy.or_else(|| in_force.network_policy.clone());
             next.backup = next.backup.or_else(|| in_force.backup.clone());
             if let Some((backup, former)) = next.backup.as_mut().zip(in_force.backup.as_ref()) {
@@ -118,6 +121,15 @@ mod tests {
         let moved = spec(&format!("tls: {{}}, networkPolicy: {{}}, {}", backups("b", "")));
         assert_eq!(moved.succeeding(Some(&in_force)).backup, spec(&backups("b", KEY)).backup);
         assert_eq!(moved.kept_sections(Some(&in_force)), ["spec.backup.encryption"]);
+    }
+
+    #[test]
+    fn only_a_written_value_makes_the_members_trust_more_cas() {
+        let succeed = |next: &str, in_force: &str| spec(next).succeeding(Some(&spec(in_force)));
+        let (issuer, all) = ("tls: {trust: Issuer}", "tls: {trust: All}");
+        assert_eq!(succeed("tls: {}", issuer), spec(issuer));
+        assert_eq!(succeed(all, issuer), spec(all));
+        assert_eq!(succeed("tls: {}", all), spec("tls: {}"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::check::{CheckResult, check_absolute_path, checked_address};
 use super::kubernetes::check_object_name;
 use super::{ClusterSpec, SpecError};
+use crate::Defaults;
 use crate::tls::{PEER_COMMON_NAME, PeerIdentity, TlsMode, TlsStage};
 
 /// The limits of `names` and `formerCaDays`. The schema has the same.
@@ -33,6 +34,28 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 3650))]
     pub former_ca_days: Option<u32>,
+    /// Which CAs of another issuer the members trust: `Issuer`, those that have signed the cluster's
+    /// certificates, or `All` in `ca.crt`, with every CA below them. Default: `Issuer`, but `All` for a
+    /// cluster from before 0.5, and for the issuers `adopted` and `kubeadm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustedCas>,
+}
+
+/// Which CAs of another issuer the members trust.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub enum TrustedCas {
+    /// Those that have signed the cluster's certificates.
+    Issuer,
+    /// All in `ca.crt`.
+    All,
+}
+
+impl TlsSpec {
+    /// Goes on trusting only the issuer unless this section says otherwise.
+    pub(super) fn keep_trust_of(&mut self, former: &TlsSpec) {
+        self.trust = self.trust.or(former.trust.filter(|trust| *trust == TrustedCas::Issuer));
+    }
 }
 
 /// TLS between the members.
@@ -312,6 +335,21 @@ impl ClusterSpec {
     /// For how many days a replaced CA is still trusted.
     pub fn former_ca_days(&self) -> u32 {
         self.tls.as_ref().and_then(|it| it.former_ca_days).unwrap_or(30)
+    }
+
+    /// The CAs that this spec has chosen to trust; `None` if that is left to the cluster's defaults.
+    /// The point of adopted certificates is to accept whom the former etcd has accepted.
+    pub fn chosen_trust(&self) -> Option<TrustedCas> {
+        let written = self.tls.as_ref().and_then(|tls| tls.trust);
+        written.or(self.has_adopted_certificates().then_some(TrustedCas::All))
+    }
+
+    /// The CAs that a cluster with these defaults trusts.
+    pub fn trusted_cas(&self, defaults: Defaults) -> TrustedCas {
+        self.chosen_trust().unwrap_or(match defaults {
+            Defaults::Safe => TrustedCas::Issuer,
+            Defaults::Former => TrustedCas::All,
+        })
     }
 
     pub(super) fn check_tls(&self) -> CheckResult {

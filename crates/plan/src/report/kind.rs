@@ -103,6 +103,7 @@ kinds! {
     CertificatesUnusable: Error, "The certificates cannot be used", "runbooks.md#quoratecertificateproblem";
     Certificates: Error, "The certificates need you", "runbooks.md#quoratecertificateexpires";
     FormerCaExpires: Warning, "A former CA is about to expire", "runbooks.md#a-former-ca-expires";
+    TrustsMoreThanIssuer: Warning, "The members trust more CAs than their issuer", "certificates.md#which-cas-are-trusted";
     ClientCertificateExpires: Warning, "A client's certificate is about to expire", "runbooks.md#a-clients-certificate-expires";
     Open: Warning, "The cluster is open to the network", "runbooks.md#the-cluster-is-open";
     AuthNotApplied: Error, "Users and roles are not applied", "auth.md#in-the-spec";

@@ -180,6 +180,7 @@ pub(super) fn certificate_problems(status: &TlsStatus) -> Vec<Problem> {
                 of_kind(ProblemKind::Certificates).with_severity(Severity::Critical)
             }
             TlsFaultKind::FormerCaExpiring => of_kind(ProblemKind::FormerCaExpires),
+            TlsFaultKind::TrustsMoreThanIssuer => of_kind(ProblemKind::TrustsMoreThanIssuer),
         }
     });
     problems.collect()

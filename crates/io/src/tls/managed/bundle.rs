@@ -209,6 +209,13 @@ impl Bundles {
         cas(BundleName::Members).or_else(|| cas(BundleName::Root)).unwrap_or_default()
     }
 
+    /// The CAs that applications are given, and that the members do not trust.
+    pub(super) fn roots_of_applications(&self) -> Vec<CertificateDer<'static>> {
+        let trusted = self.trusted_cas();
+        let given = self.0.get(&BundleName::Client).and_then(|bundle| bundle.cas().ok());
+        given.into_iter().flatten().filter(|ca| !trusted.contains(ca)).collect()
+    }
+
     /// The fingerprints of the CAs that the members are to trust.
     pub fn ca_fingerprints(&self) -> BTreeSet<String> {
         self.trusted_cas().iter().map(|it| fingerprint(it)).collect()
@@ -327,6 +334,25 @@ impl Leaf {
             verify(Usage::Client)?;
         }
         Ok(())
+    }
+
+    /// The CAs that have signed this certificate itself: those among `cas`, or else those in its chain.
+    /// There is one if it is valid for `cas`.
+    pub(super) fn find_signers(
+        &self,
+        purpose: &Purpose,
+        cas: &[CertificateDer<'static>],
+        now: Duration,
+    ) -> Vec<CertificateDer<'static>> {
+        let usage = if *purpose == Purpose::Server { Usage::Server } else { Usage::Client };
+        let now = UnixTime::since_unix_epoch(now);
+        let has_signed = |ca: &&CertificateDer<'static>| {
+            Verifier::trusting(std::slice::from_ref(*ca))
+                .is_some_and(|verifier| verifier.verify(&self.pair.fields, &[], usage, now).is_ok())
+        };
+
+        let candidates = if cas.iter().any(|ca| has_signed(&ca)) { cas } else { &self.chain()[1..] };
+        candidates.iter().filter(has_signed).cloned().collect()
     }
 
     pub(super) fn check_common_name(&self, purpose: &Purpose) -> Result<(), String> {

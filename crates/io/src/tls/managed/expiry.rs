@@ -71,7 +71,20 @@ impl Bundles {
             let subject = if needed.contains(&ca) { Expiring::Ca } else { Expiring::FormerCa };
             all.extend(CertificateFields::parse(ca).ok().map(|it| Expiry::of(subject, &it)));
         }
+        all.extend(self.expiry_of_untrusted_root());
         all
+    }
+
+    /// The end of the root by which applications verify the members, if the members trust only an
+    /// intermediate CA below it. That CA may outlast it.
+    fn expiry_of_untrusted_root(&self) -> Option<Expiry> {
+        let server = self.leaf(&Purpose::Server)?;
+        let roots = self.roots_of_applications();
+        let accepting = roots.iter().filter(|root| {
+            server.last_valid_second(&Purpose::Server, std::slice::from_ref(root)).is_some()
+        });
+        let expiries = accepting.filter_map(|root| CertificateFields::parse(root).ok());
+        expiries.map(|root| Expiry::of(Expiring::Ca, &root)).max()
     }
 
     /// The first expiry that the members depend on.

@@ -4,6 +4,9 @@
 //! 1. The issuer's CAs are added to the trusted ones at once.
 //! 2. A certificate that works is replaced only by one that every member would accept.
 //! 3. A former CA is removed when no member has needed it for `formerCaDays`.
+//!
+//! The issuer's CAs are those that have signed its certificates. The root above an intermediate CA is
+//! not among them, because every other CA below that root could then issue `root`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -66,6 +69,9 @@ pub struct CertificateRequest {
     pub is_unused: bool,
     /// What peers are known by, unless that is their common name.
     pub peer_rules: Option<PeerRules>,
+    /// Whether the members trust every CA in another issuer's `ca.crt`, and not only those that have
+    /// signed its certificates.
+    pub trusts_all_given_cas: bool,
 }
 
 impl CertificateRequest {
@@ -132,12 +138,17 @@ pub struct Reconciled {
     pub ca: Option<String>,
     /// The same, once the running nodes present the certificates of these bundles and no others.
     pub ca_in_use: Option<String>,
+    /// The name of a CA that is trusted only because of [`CertificateRequest::trusts_all_given_cas`].
+    pub further_ca: Option<String>,
 }
 
 /// What the issuer has: its CAs, and the certificates that differ from the stored ones.
 #[derive(Default)]
 struct Offer {
+    /// Those that the members are to trust.
     cas: Vec<CertificateDer<'static>>,
+    /// Those in `ca.crt` that have signed none of the certificates, such as the root.
+    further_cas: Vec<CertificateDer<'static>>,
     leaves: BTreeMap<Purpose, Leaf>,
 }
 
@@ -162,11 +173,11 @@ pub fn reconcile(
             bundles.0.insert(BundleName::Ca, ca.clone());
             issue_due(&Authority::read(ca)?, &bundles, request, now)?
         }
-        Issuer::External(given) => check_external(stored, given, |bundle, purpose| {
+        Issuer::External(given) => check_external(stored, given, request, now, |bundle, purpose| {
             let leaf = checked_leaf(bundle, purpose, request, now)?;
             leaf.check_common_name(purpose).map(|()| leaf)
         })?,
-        Issuer::Adopted(given) => check_external(stored, given, |bundle, purpose| {
+        Issuer::Adopted(given) => check_external(stored, given, request, now, |bundle, purpose| {
             let leaf = checked_leaf(bundle, purpose, request, now)?;
             let rules = request.peer_rules.as_ref().filter(|_| *purpose == Purpose::Peer);
             rules.map_or(Ok(()), |it| leaf.check_peer_rules(it)).map(|()| leaf)
@@ -175,11 +186,7 @@ pub fn reconcile(
     };
     bundles.set_peer_rules(request.peer_rules.as_ref());
     let mut cas = if request.is_unused { Vec::new() } else { stored.trusted_cas() };
-    for ca in &offer.cas {
-        if !cas.contains(ca) {
-            cas.push(ca.clone());
-        }
-    }
+    add_missing(&mut cas, offer.cas.clone());
     let mut is_any_held_back = false;
     for (purpose, leaf) in &offer.leaves {
         if may_replace(stored.leaf(purpose), leaf, purpose, &cas, request, now) {
@@ -207,11 +214,45 @@ pub fn reconcile(
     } else {
         RotationPhase::ReplacingCertificates
     };
+
+    let application_cas = cas_for_applications(stored, &cas, &offer, phase);
     for purpose in request.purposes() {
+        let is_application = matches!(purpose, Purpose::Client | Purpose::User(_));
         let bundle = bundles.0.entry(purpose.location().0).or_default();
-        bundle.add_file(CA_FILE, to_pem(&cas).as_bytes());
+        let text = to_pem(if is_application { &application_cas } else { &cas });
+        bundle.add_file(CA_FILE, text.as_bytes());
     }
-    Ok(Reconciled { bundles, phase, ca, ca_in_use })
+
+    let further_ca = offer.further_cas.iter().find(|ca| offer.cas.contains(ca));
+    let further_ca = further_ca.and_then(|ca| Some(CertificateFields::parse(ca).ok()?.label()));
+    Ok(Reconciled { bundles, phase, ca, ca_in_use, further_ca })
+}
+
+/// The CAs by which applications verify the members. They include the roots that the members do not
+/// trust, because OpenSSL accepts no chain that ends at an intermediate CA.
+fn cas_for_applications(
+    stored: &Bundles,
+    trusted: &[CertificateDer<'static>],
+    offer: &Offer,
+    phase: RotationPhase,
+) -> Vec<CertificateDer<'static>> {
+    let mut roots = offer.further_cas.clone();
+    // A member may still present a certificate below a former root.
+    if matches!(phase, RotationPhase::TrustingNewCa | RotationPhase::ReplacingCertificates) {
+        add_missing(&mut roots, stored.roots_of_applications());
+    }
+
+    roots.retain(|root| !trusted.contains(root));
+    roots.extend_from_slice(trusted);
+    roots
+}
+
+fn add_missing(all: &mut Vec<CertificateDer<'static>>, more: Vec<CertificateDer<'static>>) {
+    for certificate in more {
+        if !all.contains(&certificate) {
+            all.push(certificate);
+        }
+    }
 }
 
 /// Whether `new` can take the place of `present` without cutting anybody off.
@@ -335,17 +376,25 @@ fn issue_due(
 fn check_external(
     stored: &Bundles,
     given: &BTreeMap<Purpose, (String, Bundle)>,
+    request: &CertificateRequest,
+    now: Duration,
     read_leaf: impl Fn(&Bundle, &Purpose) -> Result<Leaf, String>,
 ) -> Result<Offer, CertificateError> {
     let mut offer = Offer::default();
+    let (mut given_cas, mut signers) = (Vec::new(), Vec::new());
     for (purpose, (origin, bundle)) in given {
         let error = |why| CertificateError(format!("{origin}: {why}"));
         let leaf = read_leaf(bundle, purpose).map_err(error)?;
-        offer.cas.extend(bundle.cas().map_err(error)?);
+        let cas = bundle.cas().map_err(error)?;
+        add_missing(&mut signers, leaf.find_signers(purpose, &cas, now));
+        add_missing(&mut given_cas, cas);
         if stored.leaf(purpose).is_none_or(|it| it.chain() != leaf.chain()) {
             offer.leaves.insert(purpose.clone(), leaf);
         }
     }
+
+    offer.further_cas = given_cas.iter().filter(|ca| !signers.contains(ca)).cloned().collect();
+    offer.cas = if request.trusts_all_given_cas { given_cas } else { signers };
     Ok(offer)
 }
 
