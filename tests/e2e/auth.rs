@@ -99,6 +99,7 @@ async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
             "tls": {},
             "auth": {"users": [{"name": "app"}]},
             "clientSecrets": [{"user": "app", "annotations": {"copy-to": "shop"}}],
+            "inheritedMetadata": {"annotations": {"reflect": "all"}, "onPrivilegedSecrets": ["reflect"]},
             "podTemplate": {
                 "serviceAccountName": "default",
                 "securityContext": {"defaultIds": false, "fsGroup": 2000},
@@ -124,6 +125,22 @@ async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
             assert_eq!(data["host"].0, format!("c-client.{}.svc", it.namespace).as_bytes());
             assert_eq!(data["port"].0, b"2379");
         }
+
+        // Every Secret has the mark now, as 0.4 left them. It goes, even once the spec has forgotten it.
+        assert!(secrets.iter().all(|secret| secret.annotations().contains_key("reflect")));
+        let inherited = json!({"annotations": {"reflect": null, "sync": "all"}, "onPrivilegedSecrets": null});
+        it.patch(json!({"inheritedMetadata": inherited})).await;
+        until("the marks to leave the privileged Secrets", seconds(90), async || {
+            let secrets = it.api::<Secret>().list(&ListParams::default()).await.expect("the Secrets");
+            let marked_with = |key: &str| -> Vec<_> {
+                let marked = secrets.iter().filter(|secret| secret.annotations().contains_key(key));
+                marked.map(ResourceExt::name_any).collect()
+            };
+            let marked = ["reflect", "sync"].map(marked_with);
+            let is_right = marked.iter().all(|names| *names == ["c-client", "c-user-app"]);
+            if is_right { Ok(()) } else { Err(format!("{marked:?}")) }
+        })
+        .await;
     })
     .await;
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service, ServiceAccount};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use quorate_cluster::render::{self, NodeConfig};
-use quorate_cluster::spec::{ClusterSpec, Engine, Storage};
+use quorate_cluster::spec::{ClusterSpec, Engine, InheritedMetadataSpec, Storage};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Founding, FoundingId, MemberId, NodeName};
 use serde::de::DeserializeOwned;
@@ -69,12 +69,17 @@ impl ObjectBuilder<'_> {
     }
 
     pub(crate) fn metadata(&self, name: &str) -> Value {
+        self.metadata_inheriting(name, self.spec().inherited_metadata())
+    }
+
+    pub(crate) fn metadata_inheriting(&self, name: &str, inherited: InheritedMetadataSpec) -> Value {
+        let mut labels = inherited.labels;
+        labels.extend(self.names.labels());
         json!({
             "name": name,
             "namespace": self.names.namespace,
-            "labels": self.labels(),
-            "annotations": Some(self.spec().inherited_metadata().annotations)
-                .filter(|it| !it.is_empty()),
+            "labels": labels,
+            "annotations": Some(inherited.annotations).filter(|all| !all.is_empty()),
             "ownerReferences": [self.owner_reference()],
         })
     }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::naming::{ObjectNames, client_ports};
+use super::privileged_secrets::metadata_for;
 use crate::operator::cluster::Cluster;
 
 /// The key of a client's Secret that has the URL to connect to.
@@ -133,7 +134,7 @@ pub(crate) fn certificate_object(
     let name = cluster.names.certificate(purpose);
     json!({
         "apiVersion": "cert-manager.io/v1", "kind": "Certificate",
-        "metadata": cluster.builder().metadata(&name),
+        "metadata": metadata_for(cluster, &purpose.bundle(), &name),
         "spec": certificate_spec(&name, issuer, purpose, request.hosts(purpose)),
     })
 }

@@ -48,8 +48,11 @@ pub(crate) async fn complete_pod_metadata(
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
     let template = cluster.object.spec.pod_template.clone().unwrap_or_default();
-    let wanted =
-        InheritedMetadataSpec { labels: template.labels, annotations: template.annotations };
+    let wanted = InheritedMetadataSpec {
+        labels: template.labels,
+        annotations: template.annotations,
+        ..InheritedMetadataSpec::default()
+    };
     let places = cluster.status().places.values();
     let pods: Vec<_> = places.filter_map(|it| raw.pods.get(&it.pod)).collect();
     for pod in pods {
@@ -79,7 +82,8 @@ async fn add_metadata<K: Object>(
     {
         return Ok(());
     }
-    writer.patch_metadata(cluster, object, json!(wanted), action).await
+    let metadata = json!({"labels": wanted.labels, "annotations": wanted.annotations});
+    writer.patch_metadata(cluster, object, metadata, action).await
 }
 
 fn contains_all(present: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {

@@ -210,7 +210,8 @@ async fn renew_certificates(
     let next =
         issuer.and_then(|it| Ok(renew(&known, &it, &request, cluster.object.spec.is_paused())?));
     // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
-    write_bundles(cluster, writer, next.as_ref().map_or(&known, |it| &it.bundles), &stored).await?;
+    let bundles = next.as_ref().map_or(&known, |next| &next.bundles);
+    write_bundles(cluster, writer, bundles, &stored, &mut memory.problems).await?;
     let next = next?;
     let has_ca = |it: &Bundles| it.0.contains_key(&BundleName::Ca);
     let had_ca = cluster.status().tls.as_ref().is_some_and(|it| it.ca.is_some());

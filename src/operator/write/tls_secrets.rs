@@ -22,10 +22,12 @@ use crate::operator::objects::certificates::{
     Certificate, certificate_object, complete_client_secret, secret_files,
 };
 use crate::operator::objects::naming::secret_name;
+use crate::operator::objects::privileged_secrets::{metadata_for, removal_of_inherited};
 use crate::operator::objects::supporting::is_applied;
 use crate::operator::read::Reader;
 use crate::operator::read::secrets::{StoredSecrets, bundle_of, read_secret};
 use crate::operator::resource::ownership::NameTaken;
+use crate::operator::status::problems::{Notice, Problems};
 
 /// After how long the Certificates are applied again, in case somebody has deleted one.
 const REAPPLY_MS: u64 = 3_600_000;
@@ -40,6 +42,7 @@ pub(crate) async fn write_bundles(
     writer: &mut Writer,
     bundles: &Bundles,
     stored: &StoredSecrets,
+    problems: &mut Problems,
 ) -> Result<(), PodsError> {
     for (bundle_name, bundle) in &bundles.0 {
         let name = secret_name(&cluster.names.cluster, bundle_name);
@@ -50,7 +53,7 @@ pub(crate) async fn write_bundles(
         let files = if is_immutable { bundle.clone() } else { secret_files(bundle_name, bundle) };
         let mut secret: Secret = to_object(
             "Secret",
-            json!({"metadata": cluster.builder().metadata(&name), "stringData": files.0}),
+            json!({"metadata": metadata_for(cluster, bundle_name, &name), "stringData": files.0}),
         )?;
         complete_client_secret(cluster, bundle_name, &mut secret);
         secret.data.take_if(|_| is_immutable);
@@ -63,21 +66,34 @@ pub(crate) async fn write_bundles(
             let protection = missing_argo_cd_annotations(secret.annotations());
             secret.annotations_mut().extend(protection);
         }
-        if let Some(live) = live {
-            if bundle_of(live) == files
-                && secret.data.iter().flatten().all(|(key, value)| {
-                    live.data.as_ref().is_some_and(|it| it.get(key) == Some(value))
-                })
-                && live.owner_references() == secret.owner_references()
-                && is_applied(&json!(secret.metadata), &json!(live.metadata))
-            {
-                continue;
-            }
+        let Some(live) = live else {
+            writer.create(&secret, "write a Secret").await?;
+            continue;
+        };
+
+        let removal = removal_of_inherited(cluster, bundle_name, &secret, live);
+        let is_current = bundle_of(live) == files
+            && secret.data.iter().flatten().all(|(key, value)| {
+                live.data.as_ref().is_some_and(|data| data.get(key) == Some(value))
+            })
+            && live.owner_references() == secret.owner_references()
+            && is_applied(&json!(secret.metadata), &json!(live.metadata));
+        if !is_current {
             secret.metadata.resource_version = live.resource_version();
             secret.metadata.owner_references.get_or_insert_default();
             writer.patch(cluster, live, json!(secret), "write a Secret").await?;
-        } else {
-            writer.create(&secret, "write a Secret").await?;
+        }
+
+        // This is a write of its own, so that a policy that requires a label stops no renewal.
+        if let Some(removal) = removal
+            && let Err(error) = writer.patch_metadata(cluster, live, removal, "write a Secret").await
+        {
+            let Some(why) = error.rejection_message() else { return Err(error) };
+            let message = format!(
+                "the Secret {name} keeps inherited metadata, which may have it copied: {why}; name \
+                 the keys that it needs in spec.inheritedMetadata.onPrivilegedSecrets"
+            );
+            problems.notice.get_or_insert(Notice { reason: "Refused", message });
         }
     }
     Ok(())

@@ -197,6 +197,7 @@ fn cluster(bed: &Names) -> Vec<Field> {
                 ],
             )
             .wrong(json!({"app.kubernetes.io/instance": "a"}), "set by Quorate itself"),
+        field("inheritedMetadata.onPrivilegedSecrets").wrong(json!([""]), "at least 1"),
         field("inheritedMetadata.annotations")
             .set(
                 json!({"owner": "us"}),

@@ -297,7 +297,8 @@ pub struct ClusterSpec {
     #[schemars(length(max = 64))]
     pub client_secrets: Vec<ClientSecretSpec>,
     /// Labels and annotations of all objects that the operator creates for the cluster, such as
-    /// pods, volume claims and Services. Kubernetes only.
+    /// pods, volume claims and Services, but not of the Secrets that make their holder root or a
+    /// member. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited_metadata: Option<InheritedMetadataSpec>,
     /// When the members are restarted after a change of a setting or the image. Kubernetes only.

@@ -371,6 +371,11 @@ pub struct InheritedMetadataSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::annotations")]
     pub annotations: BTreeMap<String, String>,
+    /// The keys of those labels and annotations that also go on the Secrets that make their holder root
+    /// or a member. Name none that has a Secret copied. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), inner(length(min = 1, max = 317)))]
+    pub on_privileged_secrets: Vec<String>,
 }
 
 /// Labels and annotations of one Secret with a client's certificate.

@@ -77,6 +77,11 @@ impl Purpose {
         matches!(self, Purpose::Server | Purpose::Peer)
     }
 
+    /// The bundle that has such a certificate.
+    pub fn bundle(&self) -> BundleName {
+        self.location().0
+    }
+
     /// The bundle that has such a certificate, and the files of the certificate and its key.
     pub(super) fn location(&self) -> (BundleName, [&'static str; 2]) {
         let files = [CERTIFICATE_FILE, KEY_FILE];
