@@ -1,13 +1,57 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 26cacc9c5d74b3ca4f28e986116ebdbc021faa8879ff568acaac414d7099add2
-# content: sha256 d0201e97ed95a7d71364500ed784f5051b22a0122a38fd2901c2dee381eaa34e
+# inputs: sha256 b5e82f265b2f2952691a5cafb322adebe28a5b65e87ee4572dfbb65e43bd1765
+# content: sha256 b188a92087d9698e67c61859626ef721e9938a779e95c083dbd042ff34d27fa0
 apiVersion: v1
 kind: Namespace
 metadata:
   name: quorate-system
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     pod-security.kubernetes.io/enforce: restricted
+    quorate.dev/protected: "true"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: quorate-keep-clusters
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  finalizers: [quorate.dev/keep-clusters]
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        quorate.dev/protected: "true"
+    resourceRules:
+    - apiGroups: [apiextensions.k8s.io]
+      apiVersions: ["*"]
+      operations: [DELETE]
+      resources: [customresourcedefinitions]
+    - apiGroups: [""]
+      apiVersions: ["*"]
+      operations: [DELETE]
+      resources: [namespaces]
+  validations:
+  - expression: "false"
+    reason: Forbidden
+    message: this is kept, because EtcdClusters would be deleted with it; to delete it all the same, first remove its label quorate.dev/protected
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: quorate-keep-clusters
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  finalizers: [quorate.dev/keep-clusters]
+spec:
+  policyName: quorate-keep-clusters
+  validationActions: [Deny]
 ---
 # Source: quorate/templates/pdb.yaml
 apiVersion: policy/v1
@@ -51,8 +95,11 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
     helm.sh/resource-policy: keep
   labels:
+    quorate.dev/protected: "true"
     app.kubernetes.io/name: quorate-operator
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/version: "0.5.0"

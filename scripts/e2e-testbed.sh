@@ -57,6 +57,9 @@ cleanup() {
     for namespace in $(kubectl get namespaces -l quorate.dev/e2e -o name); do
         kubectl -n "${namespace#namespace/}" delete etcdclusters --all --timeout=30s >/dev/null 2>&1 || true
     done
+    kubectl patch validatingadmissionpolicy,validatingadmissionpolicybinding quorate-keep-clusters \
+        --type=merge -p '{"metadata": {"finalizers": null}}' >/dev/null 2>&1 || true
+    kubectl label crd/etcdclusters.quorate.dev namespace/quorate-system quorate.dev/protected- >/dev/null 2>&1 || true
     kubectl delete namespaces -l quorate.dev/e2e --timeout=60s >/dev/null 2>&1 || true
     kubectl delete --ignore-not-found -f deploy/operator.yaml --timeout=60s >/dev/null 2>&1 || true
 }

@@ -2,6 +2,11 @@
 # Writes deploy/operator.yaml, for users who install with kubectl alone: the output of `helm
 # template` for charts/quorate with its default values, in the namespace quorate-system.
 #
+# Deleting the CRD or that namespace deletes clusters, and `kubectl delete -f` heeds no annotation.
+# Neither can leave the file, because a tool that prunes would then delete it. So the file has an
+# admission policy that refuses their deletion. No policy can protect another one, so finalizers
+# keep it in force when the command is repeated.
+#
 # With --check it writes nothing and needs no helm. It fails if the file does not match the chart,
 # or was changed by hand: the beginning of the file contains the checksums of everything that it was
 # made from and of its content.
@@ -12,6 +17,7 @@ export LC_ALL
 
 target=deploy/operator.yaml
 namespace=quorate-system
+protected='quorate.dev/protected'
 
 # The checksum of the chart's files and of this script.
 inputs() {
@@ -42,17 +48,60 @@ if ! command -v helm >/dev/null 2>&1; then
     exit 0
 fi
 trap 'rm -f "$target.body" "$target.helm" "$target.new"' EXIT
-cat >"$target.body" <<NAMESPACE
+kept='  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled'
+cat >"$target.body" <<OBJECTS
 apiVersion: v1
 kind: Namespace
 metadata:
   name: $namespace
+$kept
   labels:
     pod-security.kubernetes.io/enforce: restricted
-NAMESPACE
-# Labels that say that helm manages the objects are removed, because with kubectl it does not.
+    $protected: "true"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: quorate-keep-clusters
+$kept
+  finalizers: [quorate.dev/keep-clusters]
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        $protected: "true"
+    resourceRules:
+    - apiGroups: [apiextensions.k8s.io]
+      apiVersions: ["*"]
+      operations: [DELETE]
+      resources: [customresourcedefinitions]
+    - apiGroups: [""]
+      apiVersions: ["*"]
+      operations: [DELETE]
+      resources: [namespaces]
+  validations:
+  - expression: "false"
+    reason: Forbidden
+    message: this is kept, because EtcdClusters would be deleted with it; to delete it all the same, first remove its label $protected
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: quorate-keep-clusters
+$kept
+  finalizers: [quorate.dev/keep-clusters]
+spec:
+  policyName: quorate-keep-clusters
+  validationActions: [Deny]
+OBJECTS
+# Labels that say that helm manages the objects are removed, because with kubectl it does not. The
+# line after helm's annotation begins the labels of the CRD.
 helm template quorate charts/quorate --namespace "$namespace" >"$target.helm"
-sed '/^ *helm\.sh\/chart: /d; /^ *app\.kubernetes\.io\/managed-by: Helm$/d' "$target.helm" >>"$target.body"
+sed -e '/^ *helm\.sh\/chart: /d; /^ *app\.kubernetes\.io\/managed-by: Helm$/d' \
+    -e "/^    helm\.sh\/resource-policy: keep\$/{n;s|\$|\n    $protected: \"true\"|;}" "$target.helm" >>"$target.body"
 {
     cat <<HEAD
 # The Quorate operator in one file: kubectl apply -f $target

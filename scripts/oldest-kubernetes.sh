@@ -1,6 +1,7 @@
 #!/bin/sh
 # Checks that the API server of the oldest Kubernetes that the chart names accepts the operator's
-# manifests and the samples, and that the resource's rules work there. It needs etcd, openssl and
+# manifests and the samples, that the resource's rules work there, and that deleting
+# the manifests deletes no cluster. It needs etcd, openssl and
 # micromamba, with which it installs that Kubernetes below the target directory once.
 set -eu
 cd "$(dirname "$0")/.."
@@ -101,4 +102,27 @@ refuses b "$(volume 1Gi)" 'can only grow'
 accepts b "$(volume 3Gi)"
 refuses b "$(volume 2147483647)" 'can only grow'
 accepts b "$(volume 2147483648)"
-echo "Kubernetes $version accepts the manifests and the samples, and follows the rules"
+
+# No controller runs here that would finish a deletion, so an object that is to stay has no time of deletion.
+is_kept() { deleted_at=$(k get "$1" -o 'jsonpath={.metadata.deletionTimestamp}') && [ -z "$deleted_at" ]; }
+for attempt in first second; do
+    if k delete -f deploy/operator.yaml --ignore-not-found --timeout=60s >"$work/delete.log" 2>&1 ||
+        [ "$(grep -c 'EtcdClusters would be deleted with it' "$work/delete.log")" != 2 ]; then
+        die "the $attempt deletion of deploy/operator.yaml is not refused twice: $(cat "$work/delete.log")"
+    fi
+    for object in $crd namespace/quorate-system etcdcluster/b; do
+        is_kept "$object" || die "the $attempt deletion of deploy/operator.yaml has deleted $object"
+    done
+    [ -z "$(k get deployments -n quorate-system -o name)" ] || die "the operator is not deleted"
+    # The API server reloads its policies once a second.
+    sleep 3
+done
+k apply -f deploy/operator.yaml >/dev/null 2>&1 || die "the operator cannot be installed again"
+
+# These are the manual's steps for removing everything.
+k patch validatingadmissionpolicy,validatingadmissionpolicybinding quorate-keep-clusters \
+    --type=merge -p '{"metadata": {"finalizers": null}}' >/dev/null
+k label $crd namespace/quorate-system quorate.dev/protected- >/dev/null
+k delete -f deploy/operator.yaml --ignore-not-found --wait=false >/dev/null
+k wait --for=delete $crd --timeout=60s || die "the CRD cannot be deleted on purpose"
+echo "Kubernetes $version accepts the manifests and the samples, follows the rules, and keeps the clusters"

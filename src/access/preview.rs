@@ -58,7 +58,8 @@ pub(crate) async fn preview(
         let is_auth_enabled = Some(spec.spec.auth.as_ref().is_some_and(AuthSpec::is_enabled));
         let (is_settled, nodes) = (tls.previous_stage.is_none(), &spec.node_names());
         let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
-        let situation = TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };
+        let situation =
+            TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };
         progress.move_tls(situation);
         tls = progress.tls;
     } else {

@@ -96,11 +96,12 @@ pub enum CertificateCheck {
 impl TlsStage {
     /// Whether the client ports or the peer ports check less than in the `other` stage.
     pub fn checks_less_than(&self, other: &TlsStage) -> bool {
-        let clients = |stage: &TlsStage| match (stage.refuses_strangers(), stage.client_certificates) {
-            (true, _) => CertificateCheck::Required,
-            (false, true) => CertificateCheck::Optional,
-            (false, false) => CertificateCheck::None,
-        };
+        let clients =
+            |stage: &TlsStage| match (stage.refuses_strangers(), stage.client_certificates) {
+                (true, _) => CertificateCheck::Required,
+                (false, true) => CertificateCheck::Optional,
+                (false, false) => CertificateCheck::None,
+            };
         clients(self) < clients(other) || self.peer < other.peer
     }
 }

@@ -52,7 +52,8 @@ pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option
         return Some(Step::Blocked { why: Obstacle::RelayInUse });
     }
     // With a goal that requires certificates, the members have to go on moving towards it.
-    let is_guard_removed = standby.given.is_none() && record.is_some_and(|record| record.guards_clients);
+    let is_guard_removed =
+        standby.given.is_none() && record.is_some_and(|record| record.guards_clients);
     if is_guard_removed && !standby.tls_goal.refuses_strangers() {
         return Some(Step::Blocked { why: Obstacle::WeakerThanSource });
     }

@@ -11,8 +11,8 @@ use quorate_cluster::{Defaults, Fault, FixedBy, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{
-    self, BundleName, Bundles, CertificateError, CertificateRequest, Expiring, Expiry, Issuer, Purpose,
-    Reconciled, RotationPhase,
+    self, BundleName, Bundles, CertificateError, CertificateRequest, Expiring, Expiry, Issuer,
+    Purpose, Reconciled, RotationPhase,
 };
 use quorate_plan::{Step, StopReason};
 

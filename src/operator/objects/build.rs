@@ -72,7 +72,11 @@ impl ObjectBuilder<'_> {
         self.metadata_inheriting(name, self.spec().inherited_metadata())
     }
 
-    pub(crate) fn metadata_inheriting(&self, name: &str, inherited: InheritedMetadataSpec) -> Value {
+    pub(crate) fn metadata_inheriting(
+        &self,
+        name: &str,
+        inherited: InheritedMetadataSpec,
+    ) -> Value {
         let mut labels = inherited.labels;
         labels.extend(self.names.labels());
         json!({

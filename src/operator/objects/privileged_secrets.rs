@@ -66,7 +66,8 @@ pub(crate) fn removal_of_inherited(
                 && wanted_metadata[field].get(key).is_none()
         };
         let present = live_metadata[field].as_object().into_iter().flat_map(Map::keys);
-        let nulls: Map<_, _> = present.filter(is_stray).map(|key| (key.clone(), Value::Null)).collect();
+        let nulls: Map<_, _> =
+            present.filter(is_stray).map(|key| (key.clone(), Value::Null)).collect();
         if !nulls.is_empty() {
             patch.insert(field.to_owned(), nulls.into());
         }

@@ -86,7 +86,8 @@ pub(crate) async fn write_bundles(
 
         // This is a write of its own, so that a policy that requires a label stops no renewal.
         if let Some(removal) = removal
-            && let Err(error) = writer.patch_metadata(cluster, live, removal, "write a Secret").await
+            && let Err(error) =
+                writer.patch_metadata(cluster, live, removal, "write a Secret").await
         {
             let Some(why) = error.rejection_message() else { return Err(error) };
             let message = format!(

@@ -154,7 +154,8 @@ fn the_next_intermediate_is_trusted_before_it_is_used_and_applications_keep_both
     for root in [&company, &next_company] {
         let second = root.issue_ca("second");
         let mut cluster = Cluster::new(Defaults::Safe);
-        let served = |cluster: &Cluster| cluster.stored.0[&BundleName::Members].0["server.pem"].clone();
+        let served =
+            |cluster: &Cluster| cluster.stored.0[&BundleName::Members].0["server.pem"].clone();
         cluster.turn(&issuer(&first, &[&company]), 0);
         let before = served(&cluster);
 

@@ -66,7 +66,8 @@ pub use standby::{StandbyClients, StandbySpec};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{
     AdoptedIssuerSpec, CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, KeyType,
-    KubeadmIssuerSpec, OwnIssuerSpec, PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec, TrustedCas,
+    KubeadmIssuerSpec, OwnIssuerSpec, PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec,
+    TrustedCas,
 };
 
 /// The `apiVersion` of every cluster file.

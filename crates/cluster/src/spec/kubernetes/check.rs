@@ -40,7 +40,8 @@ pub(in crate::spec) fn check_kubernetes_fields(spec: &ClusterSpec) -> CheckResul
         check_annotations("spec.inheritedMetadata.annotations", &inherited.annotations)?;
         let is_inherited =
             |key| inherited.labels.contains_key(key) || inherited.annotations.contains_key(key);
-        if let Some(at) = inherited.on_privileged_secrets.iter().position(|key| !is_inherited(key)) {
+        if let Some(at) = inherited.on_privileged_secrets.iter().position(|key| !is_inherited(key))
+        {
             let path = format!("spec.inheritedMetadata.onPrivilegedSecrets[{at}]");
             let fix = "write a key that spec.inheritedMetadata has in labels or annotations";
             return Err(SpecError::at(path, "no such label or annotation is inherited", fix));

@@ -356,7 +356,8 @@ impl Leaf {
                 .is_some_and(|verifier| verifier.verify(&self.pair.fields, &[], usage, now).is_ok())
         };
 
-        let candidates = if cas.iter().any(|ca| has_signed(&ca)) { cas } else { &self.chain()[1..] };
+        let candidates =
+            if cas.iter().any(|ca| has_signed(&ca)) { cas } else { &self.chain()[1..] };
         candidates.iter().filter(has_signed).cloned().collect()
     }
 

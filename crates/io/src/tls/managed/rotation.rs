@@ -173,15 +173,19 @@ pub fn reconcile(
             bundles.0.insert(BundleName::Ca, ca.clone());
             issue_due(&Authority::read(ca)?, &bundles, request, now)?
         }
-        Issuer::External(given) => check_external(stored, given, request, now, |bundle, purpose| {
-            let leaf = checked_leaf(bundle, purpose, request, now)?;
-            leaf.check_common_name(purpose).map(|()| leaf)
-        })?,
-        Issuer::Adopted(given) => check_external(stored, given, request, now, |bundle, purpose| {
-            let leaf = checked_leaf(bundle, purpose, request, now)?;
-            let rules = request.peer_rules.as_ref().filter(|_| *purpose == Purpose::Peer);
-            rules.map_or(Ok(()), |it| leaf.check_peer_rules(it)).map(|()| leaf)
-        })?,
+        Issuer::External(given) => {
+            check_external(stored, given, request, now, |bundle, purpose| {
+                let leaf = checked_leaf(bundle, purpose, request, now)?;
+                leaf.check_common_name(purpose).map(|()| leaf)
+            })?
+        }
+        Issuer::Adopted(given) => {
+            check_external(stored, given, request, now, |bundle, purpose| {
+                let leaf = checked_leaf(bundle, purpose, request, now)?;
+                let rules = request.peer_rules.as_ref().filter(|_| *purpose == Purpose::Peer);
+                rules.map_or(Ok(()), |it| leaf.check_peer_rules(it)).map(|()| leaf)
+            })?
+        }
         Issuer::Stored => Offer { cas: stored.trusted_cas(), ..Offer::default() },
     };
     bundles.set_peer_rules(request.peer_rules.as_ref());

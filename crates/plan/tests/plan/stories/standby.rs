@@ -120,7 +120,8 @@ fn the_tls_of_a_standby_is_not_weakened_below_that_of_its_source() {
 fn a_standby_that_guards_its_ports_keeps_its_source_until_they_require_certificates() {
     let stage = |client| TlsStage::new(TlsMode::Required, client, true);
     let enter = |paper: &mut Paper, client| {
-        paper.wanted.options.tls = paper.wanted.clone().with_tls(&stage(client), "/tls").options.tls;
+        paper.wanted.options.tls =
+            paper.wanted.clone().with_tls(&stage(client), "/tls").options.tls;
     };
     let mut paper = following(StandbyClients::ReadOnly);
     enter(&mut paper, TlsMode::Preferred);
