@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 b5e82f265b2f2952691a5cafb322adebe28a5b65e87ee4572dfbb65e43bd1765
-# content: sha256 b188a92087d9698e67c61859626ef721e9938a779e95c083dbd042ff34d27fa0
+# inputs: sha256 b7ada43afe9e52ce7d00438202a54abe1ce6c31b1cbdc4f8c7321ebbea4bb7e0
+# content: sha256 9c352459b09ca980f459aad126bd334e0744f7b44b4f7ed859eb026027b681d0
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -272,7 +272,7 @@ spec:
                     x-kubernetes-list-type: map
                 type: object
               backup:
-                description: 'Continuous backups. Default: none.'
+                description: 'Continuous backups. Default: those in force, if any.'
                 properties:
                   acknowledgeFormer:
                     description: 'Confirms that the cluster is meant to begin without these former backups in its store. Write `CLUSTER-ID/TIMELINE`, as the status says. They are kept. Default: they are reported.'
@@ -290,9 +290,15 @@ spec:
                     maxLength: 256
                     minLength: 1
                     type: string
+                  enabled:
+                    description: 'Write false to end the backups, which go on if the section is left out. Those in the store stay there. Default: true.'
+                    type: boolean
                   encryption:
-                    description: 'The keys of age to which the backups are encrypted. Default: they are only compressed.'
+                    description: 'The keys of age to which the backups are encrypted. Default: those in force, if any. A new cluster needs this section for a bucket.'
                     properties:
+                      enabled:
+                        description: 'Write false, and no key, to store backups that are only compressed. Default: true.'
+                        type: boolean
                       identityFile:
                         description: The absolute path of a file of `age-keygen`. Its first key encrypts, and all decrypt. Not on Kubernetes.
                         maxLength: 4096
@@ -561,13 +567,14 @@ spec:
                     x-kubernetes-validations:
                     - message: give one of s3, gcs, azure and volumeClaim
                       rule: '!has(self.path) && [has(self.s3), has(self.gcs), has(self.azure), has(self.volumeClaim)].filter(it, it).size() == 1'
-                required:
-                - store
                 type: object
                 x-kubernetes-validations:
+                - fieldPath: .store
+                  message: 'say where the backups go, or write enabled: false'
+                  rule: has(self.store) || has(self.enabled) && !self.enabled
                 - fieldPath: .encryption
                   message: 'drills have to decrypt the backups; name an identitySecret, or write drillSchedule: never'
-                  rule: '!has(self.encryption) || has(self.encryption.identitySecret) || has(self.drillSchedule) && self.drillSchedule == ''never'''
+                  rule: '!has(self.encryption) || has(self.encryption.enabled) && !self.encryption.enabled || has(self.encryption.identitySecret) || has(self.drillSchedule) && self.drillSchedule == ''never'''
               clientPorts:
                 description: 'The ports that clients connect to. Default: 2379.'
                 items:
@@ -791,7 +798,7 @@ spec:
                 pattern: ^\S+$
                 type: string
               inheritedMetadata:
-                description: Labels and annotations of all objects that the operator creates for the cluster, such as pods, volume claims and Services. Kubernetes only.
+                description: Labels and annotations of all objects that the operator creates for the cluster, such as pods, volume claims and Services, but not of the Secrets that make their holder root or a member. Kubernetes only.
                 properties:
                   annotations:
                     additionalProperties:
@@ -815,12 +822,20 @@ spec:
                       rule: self.all(key, key.indexOf('/') <= 253 && key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$'))
                     - message: labels under quorate.dev/ and app.kubernetes.io/name, instance and managed-by are set by Quorate itself
                       rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by']))
+                  onPrivilegedSecrets:
+                    description: 'The keys of those labels and annotations that also go on the Secrets that make their holder root or a member. Name none that has a Secret copied. Default: none.'
+                    items:
+                      maxLength: 317
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    type: array
                 type: object
               maintenance:
                 description: Defragmentation, the handling of the alarm NOSPACE, and the search for corrupt members.
                 properties:
                   compactWhenFull:
-                    description: 'Whether history is compacted when it is about to fill the quota. Auto does so only if kube-apiserver compacts this cluster. Nothing is compacted in this way while `options.settings` has an `auto-compaction-retention`. Default: Auto.'
+                    description: 'Whether history is compacted when it is about to fill the quota. Auto does so only if kube-apiserver compacts this cluster. Default: Always. A cluster from before 0.5 has Auto, and compacts nothing in this way while `options.settings` has an `auto-compaction-retention`.'
                     enum:
                     - Auto
                     - Always
@@ -874,7 +889,7 @@ spec:
                     type: boolean
                 type: object
               networkPolicy:
-                description: 'Who may reach the members; `{}` admits the clients of this namespace. Default: everybody. Kubernetes only.'
+                description: 'Who may reach the members; `{}` admits the clients of this namespace. Default: the policy in force, or else everybody. Kubernetes only.'
                 properties:
                   clients:
                     description: 'Who may reach the ports for clients and metrics, written like `from` in any `NetworkPolicy`. Default: all pods of the cluster''s namespace.'
@@ -883,6 +898,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
                     type: array
+                  enabled:
+                    description: 'Write false to delete the policy, which stays if the section is left out. Default: true.'
+                    type: boolean
                 type: object
               nodes:
                 description: 'The hosts that the nodes run on: 1, 3, 5, 7 or 9 of them. An even number tolerates no more failures than one node fewer, and has one more node that can fail. Not on Kubernetes, where `replicas` is given instead.'
@@ -1611,7 +1629,7 @@ spec:
                 - message: keep one of volumeClaimTemplate and emptyDir
                   rule: '!(has(self.volumeClaimTemplate) && has(self.emptyDir))'
               tls:
-                description: 'TLS between the members and for clients; `{}` requires it everywhere. Default: none, but a new cluster on Kubernetes gets the peer mode `Required` and the client mode `Preferred`, unless it names another image of Quorate than the operator''s.'
+                description: 'TLS between the members and for clients; `{}` requires it everywhere. Default: what is in force. A new cluster gets `{}` on Kubernetes, and none on loopback addresses. On other addresses, it needs this section.'
                 properties:
                   client:
                     description: TLS on the client ports.
@@ -1755,6 +1773,12 @@ spec:
                         - Required
                         type: string
                     type: object
+                  trust:
+                    description: 'Which CAs of another issuer the members trust: `Issuer`, those that have signed the cluster''s certificates, or `All` in `ca.crt`, with every CA below them. Default: `Issuer`, but `All` for a cluster from before 0.5, and for the issuers `adopted` and `kubeadm`.'
+                    enum:
+                    - Issuer
+                    - All
+                    type: string
                 type: object
               token:
                 description: 'The cluster token, from which the IDs of the initial members are derived. It cannot be changed. Default: the cluster''s name; on Kubernetes with a dash and 8 characters of the object''s UID after it.'
@@ -2334,7 +2358,7 @@ spec:
                           description: The kind of command that belongs to the fix.
                           type: string
                         kind:
-                          description: '`Unusable`, `HeldForAuth`, `Expiring`, `Expired` or `FormerCaExpiring`.'
+                          description: '`Unusable`, `HeldForAuth`, `Expiring`, `Expired`, `FormerCaExpiring` or `TrustsMoreThanIssuer`.'
                           type: string
                       required:
                       - kind
