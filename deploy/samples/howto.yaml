@@ -15,3 +15,5 @@ spec:
   - {name: etcd2, address: 192.168.2.211}
   - {name: etcd3, address: 192.168.2.212}
   clientPorts: [2379, 4001]
+  # Plain text, so whoever reaches the ports can read and delete everything. `tls: {}` closes them.
+  tls: {peer: {mode: Disabled}, client: {mode: Disabled}}

@@ -1,6 +1,8 @@
 # An etcd cluster on hosts with known addresses.
 #
+#   quorate create-ca -f cluster.yaml                once; copy its file to each host with this one
 #   quorate install -f cluster.yaml                  as root on each host, in any order
+#   quorate etcdctl -- put hello world               as root on any host
 #
 # To start and repair the members yourself instead, `quorate render -f cluster.yaml --out etcd.d`
 # writes each host's configuration for etcd or `quorate node`.
@@ -25,8 +27,9 @@ spec:
   # Part of the members' identity; never changed once the cluster runs. Give each cluster its own.
   # token: my-cluster
 
-  # TLS between the members and for clients. Run `quorate create-ca`, and copy its file to each host.
-  # tls: {}
+  # Members and clients need certificates of the cluster's own CA; `quorate cert` issues them.
+  # For plain text, which lets everybody in: {peer: {mode: Disabled}, client: {mode: Disabled}}
+  tls: {}
 
   # A full backup each night and all changes in between, into a directory that each host has.
   # backup: {store: {path: /srv/backups}}
@@ -34,7 +37,7 @@ spec:
   options:
     settings:
       # Any flag of etcd, without its dashes and in quotes. Without these two every former value of
-      # a key is kept, and the store grows until its quota.
+      # a key is kept until the store is about to fill its quota.
       # Delete both if kube-apiserver is the client.
       auto-compaction-mode: "periodic"
       auto-compaction-retention: "1h"

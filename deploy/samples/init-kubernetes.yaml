@@ -37,7 +37,7 @@ spec:
   options:
     settings:
       # Any flag of etcd, without its dashes and in quotes. Without these two every former value of
-      # a key is kept, and the store grows until its quota.
+      # a key is kept until the store is about to fill its quota.
       # Delete both if kube-apiserver is the client.
       auto-compaction-mode: "periodic"
       auto-compaction-retention: "1h"

@@ -15,6 +15,7 @@ use super::{
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::private_keys::find_private_keys;
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
+use crate::local::finding::Finding;
 use crate::local::{checks, cluster_file};
 
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
@@ -83,7 +84,13 @@ impl Agents {
         let observation = observe_quorum(&mut self.0).await?;
         let (file, found) = ((file, FileUse::Applied), &mut show_finding);
         let spec = check_file(bytes, file, self.0.home(), &engine, Some(&self.0), found).await?;
-        Ok(self.compare(spec, observation))
+
+        let in_force = self.0.spec();
+        for section in spec.kept_sections(in_force) {
+            found(Finding::Note(format!("{section} is left out, so it stays as it is")));
+        }
+        let successor = spec.keeping(in_force).map_err(|error| BadInput(error.to_string()))?;
+        Ok(self.compare(successor, observation))
     }
 
     /// The change that begins the release; `None` if that is under way already.

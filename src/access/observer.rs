@@ -120,7 +120,10 @@ impl ClusterState {
         let up = up_state.as_ref();
         let mut facts = match &self.pages {
             Some(pages) => pages.facts.clone(),
-            None => home.facts(self.is_paused, up.and_then(|it| it.spec_problem.as_deref())),
+            None => Facts {
+                lacks_tls_choice: last_spec::read_spec(home)?.0.spec.tls.is_none(),
+                ..home.facts(self.is_paused, up.and_then(|state| state.spec_problem.as_deref()))
+            },
         };
         home.add_facts_of_up(&mut facts, up);
         if let Platform::Machine(paths) = &mut facts.platform {

@@ -10,7 +10,7 @@ use quorate_plan::report::Platform;
 use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 
 use super::{Result, homes, refuse, show_finding};
-use crate::hosts::checks::{FileUse, check_host_spec, check_null_fields};
+use crate::hosts::checks::{FileUse, check_change, check_host_spec};
 use crate::hosts::{HostObserver, is_host_home};
 use crate::local::cluster_file;
 use crate::local::finding::Finding;
@@ -48,7 +48,14 @@ pub(crate) async fn preview(
         // This cluster runs on one machine, so `up` refuses addresses of others.
         cluster_file::refuse_remote_addresses(spec, &wanted, loaded.source())?;
     }
-    check_null_fields(spec, loaded.source(), &home, FileUse::Applied, found)?;
+    check_change(spec, loaded.source(), &home, FileUse::Applied, found)?;
+
+    let successor = home.find_successor(spec, loaded.source(), None)?;
+    let (spec, wanted) = (&successor.spec, successor.wanted);
+    for section in successor.kept_sections {
+        found(Finding::Note(format!("{section} is left out, so it stays as it is")));
+    }
+
     let engine = checks::choose_engine(&home, engine)?;
     checks::check_engine_of_data(&engine, &home)?;
     let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();

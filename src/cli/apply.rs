@@ -1,7 +1,5 @@
 //! The command `quorate apply`, which puts a spec in force on all hosts of a cluster.
 
-use std::io::{IsTerminal, stdin};
-
 use super::ask::confirm;
 use super::prelude::*;
 
@@ -11,8 +9,8 @@ use super::prelude::*;
 /// file on most of the hosts, and returns when most of their agents have stored the spec. The
 /// members then change one at a time, which `quorate status` shows.
 ///
-/// It first prints how the file differs from the spec in force. On a terminal, it asks before a
-/// protection, a user or a member is removed.
+/// It first prints how the file differs from the spec in force. It asks before a protection, a
+/// user or a member is removed, so a script needs -y for that.
 ///
 /// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
 #[derive(clap::Args)]
@@ -54,7 +52,7 @@ impl ClusterCommand for Args {
             bail!(Failure(EXIT_NO_QUORUM, what));
         }
         let question = format!("Apply it to {}?", cluster.name().unwrap_or_default());
-        confirm(self.yes || change.losses.is_empty() || !stdin().is_terminal(), &question)?;
+        confirm(self.yes || change.losses.is_empty(), &question)?;
         agents.apply(change).await?;
         println!("the spec is in force; watch the members follow it with: {status}");
         Ok(ExitCode::SUCCESS)

@@ -77,7 +77,8 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
         }
         (Platform::Hosts, None) => (
             include_str!("../../deploy/samples/init-hosts.yaml"),
-            "write your hosts' addresses into it, then on each host:  quorate install",
+            "write your cluster's name and your hosts' addresses into it, run `quorate create-ca` \
+             on it,\ncopy it and the CA's file to each host, and run there:  quorate install",
         ),
         (Platform::Kubernetes, None) => {
             (include_str!("../../deploy/samples/init-kubernetes.yaml"), "create it:  kubectl apply")

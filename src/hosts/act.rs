@@ -156,8 +156,10 @@ impl Agent {
     /// The spec in this host's file, if the file was changed since the spec in force was adopted.
     pub(super) fn changed_file(&self) -> Option<HostSpec> {
         let host = &self.observer.host;
-        host.spec.as_ref().filter(|it| self.file_problem.is_none() && host.file.is_open(it))?;
-        HostSpec::parse(&host.file.text).ok()
+        let in_force = host.spec.as_ref().filter(|_| self.file_problem.is_none())?;
+        let mut changed = host.file.proposed_after(in_force)?;
+        changed.wanted.follow_defaults(self.observer.spec().wanted.defaults);
+        Some(changed)
     }
 
     /// Returns the refusal to start these nodes if one of them has older data (safety 34).
@@ -251,7 +253,8 @@ impl Agent {
 fn draw_founding(wanted: &Wanted) -> Result<Founding, HostError> {
     // No agent knows when another starts its node, so all count as started at once.
     let started = wanted.at_founding().nodes.keys().cloned().collect();
-    Ok(Founding { started, ..Founding::new(FoundingId(getrandom::u64()?), wanted) })
+    let id = wanted.defaults.founding_id(getrandom::u64()?);
+    Ok(Founding { started, ..Founding::new(id, wanted) })
 }
 
 /// The member whose restart the agent beside the present leader permits.

@@ -39,8 +39,8 @@ pub(crate) async fn check_file(
     let (wanted, _) = cluster_file::resolve_spec(&spec, source, recorded.as_ref())?;
     check_host_spec(&spec, &wanted, source)?;
     match observer {
-        Some(observer) => check_null_fields_against(&spec, file, observer, file_use, found)?,
-        None => check_null_fields(&spec, source, home, file_use, found)?,
+        Some(observer) => check_against(&spec, file, observer, file_use, found)?,
+        None => check_change(&spec, source, home, file_use, found)?,
     }
     check_engine_for_handover(&spec, engine, source)?;
     checks::check_restore(&spec.spec, home, source)?;
@@ -50,25 +50,25 @@ pub(crate) async fn check_file(
     HostSpec::new(&spec).map_err(|error| SpecSource::spec_error(source, error))
 }
 
-/// As [`null_fields::check`], for a home that may be that of a host.
-pub(crate) fn check_null_fields(
+/// Checks a file against the spec in force in a home, which may be that of a host.
+pub(crate) fn check_change(
     spec: &EtcdCluster,
     source: Option<SpecSource<'_>>,
     home: &ClusterHome,
     file_use: FileUse,
     found: OnFinding<'_>,
 ) -> Result<(), RunError> {
-    match source.filter(|it| is_host_home(home) && !null_fields::find(spec, *it).is_empty()) {
+    match source.filter(|_| is_host_home(home)) {
         Some(source) => {
             let observer = HostObserver::open(home.clone())?;
-            check_null_fields_against(spec, source, &observer, file_use, found)
+            check_against(spec, source, &observer, file_use, found)
         }
         None => null_fields::check(spec, source, home, found),
     }
 }
 
 /// Checks a file against the newest spec in force that this host has seen.
-fn check_null_fields_against(
+fn check_against(
     spec: &EtcdCluster,
     source: SpecSource<'_>,
     observer: &HostObserver,
@@ -77,10 +77,18 @@ fn check_null_fields_against(
 ) -> Result<(), RunError> {
     let refuse = |error| SpecSource::spec_error(Some(source), error);
     let new = HostSpec::new(spec).map_err(refuse)?;
+    let in_force = observer.spec();
+
     if file_use == FileUse::Applied || !observer.is_own_file(&new) {
         let fields = null_fields::find(spec, source);
-        fields.check_change(&new.given, &observer.spec().given).map_err(refuse)?;
+        fields.check_change(&new.given, &in_force.given).map_err(refuse)?;
+        if observer.knows_cluster() {
+            let mut successor = new.keeping(in_force).map_err(refuse)?;
+            successor.wanted.follow_defaults(in_force.wanted.defaults);
+            successor.given.check_with_defaults_on_hosts(&successor.wanted).map_err(refuse)?;
+        }
     }
+
     null_fields::warn(spec, Some(source), found);
     Ok(())
 }

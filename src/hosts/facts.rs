@@ -32,11 +32,19 @@ impl HostObserver {
         // The error of a host with a node is on its page, like that of any other.
         let file_problem = file_problem.filter(|_| !views.iter().any(|it| it.this_host));
         let mut pages = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
+        let unsafe_spec = spec.given.check_with_defaults_on_hosts(&spec.wanted).err();
+        let unsafe_spec = unsafe_spec.as_ref().filter(|_| !self.knows_cluster()).map(Fault::from);
         Facts {
             platform: self.platform(observation),
             is_paused: spec.is_paused,
             awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
-            refused_specs: Vec::from_iter(file_problem.map(Fault::without_fix)),
+            refused_specs: file_problem
+                .map(Fault::without_fix)
+                .into_iter()
+                .chain(unsafe_spec)
+                .collect(),
+            kept_sections: self.kept_sections(),
+            lacks_tls_choice: spec.given.tls.is_none(),
             machines: machines(survey),
             away_since: silent_since(survey, observation.observed.now),
             hosts: HostFacts {

@@ -1,5 +1,6 @@
 //! Reads from the agents' pages what their founding of a cluster depends on (safety 28).
 
+use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Disk, Founding, Process};
 use quorate_plan::hosts::{FoundingHost, FoundingSituation, FoundingStep};
 
@@ -60,6 +61,11 @@ fn find_objections(
     if places.len() < file.wanted.nodes.len() {
         reasons.push("not all hosts of the file were asked yet".to_owned());
     }
+    // The agent does not refuse such a file, with which it may still join a cluster that exists.
+    reasons.extend(file.given.check_with_defaults_on_hosts(&file.wanted).err().map(|error| {
+        let SpecError { path, what, fix, .. } = error;
+        format!("{path}: {what}; {fix}")
+    }));
     if file.is_paused {
         reasons.push("spec.paused is true".to_owned());
     }

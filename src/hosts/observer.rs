@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_client::{Client, TimeLimit};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
-    ClusterRecord, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
+    ClusterRecord, Defaults, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
 };
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
@@ -114,8 +114,34 @@ impl HostObserver {
         in_force.map_or_else(|| self.spec.to_first().progress, |it| it.progress.clone())
     }
 
-    /// Brings the wanted nodes into the present stage of TLS, of a standby and of a restore.
+    /// The defaults of the cluster, or of the one that this host is about to found or adopt.
+    fn defaults(&self) -> Defaults {
+        match &self.record.founding {
+            Some(founding) if self.knows_cluster() => Defaults::of(founding.id),
+            _ if self.spec.adopted_cluster.is_some() => Defaults::Former,
+            _ => self.home.read_defaults_of_data().unwrap_or(Defaults::Safe),
+        }
+    }
+
+    /// The sections that are in force although this host's file lacks them.
+    pub(super) fn kept_sections(&self) -> Vec<&'static str> {
+        if self.host.file.text == self.spec.text {
+            return Vec::new();
+        }
+        let file = HostSpec::parse(&self.host.file.text);
+        file.map(|file| file.kept_sections(&self.spec)).unwrap_or_default()
+    }
+
+    /// Whether this host knows of a cluster that has run, also before its first survey.
+    pub(super) fn knows_cluster(&self) -> bool {
+        self.is_founded || self.record.founding.as_ref().is_some_and(|own| own.cluster.is_some())
+    }
+
+    /// Gives the wanted nodes the cluster's defaults, and brings them into the present stage of TLS,
+    /// of a standby and of a restore.
     fn follow_progress(&mut self) {
+        let defaults = self.defaults();
+        self.spec.wanted.follow_defaults(defaults);
         let Progress { stage, rollout, .. } = self.progress();
         self.spec.wanted.follow_standby_record(rollout.standby.as_ref());
         self.agents.requires_tls = stage.peer == TlsMode::Required;

@@ -1,5 +1,6 @@
 //! Describes the hosts of a cluster for people and scripts.
 
+use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Fault, HostId, NodeName, Observed, Process};
 use quorate_node::home::ServiceState;
 use quorate_plan::report::hosts::HostFault;
@@ -153,8 +154,13 @@ impl HostView {
             return;
         };
         // `quorate release` changes the spec in force, and nobody should update a file for that.
-        let released = || HostSpec::parse(&file.text).and_then(|it| it.with_release(true));
-        if file.text == spec.text || spec.is_releasing && released().is_ok_and(|it| it == *spec) {
+        let means_the_same = || {
+            let completed = HostSpec::parse(&file.text)?.keeping(spec)?;
+            let completed =
+                if spec.is_releasing { completed.with_release(true)? } else { completed };
+            Ok::<_, SpecError>(completed.text == spec.text)
+        };
+        if file.text == spec.text || in_force.is_some() && means_the_same().unwrap_or(false) {
             self.file = Some("in-force");
             return;
         }

@@ -25,7 +25,7 @@ const MAX_SPEC_BYTES: usize = 64 << 10;
 pub struct HostSpec {
     /// The spec as YAML, in a form that does not depend on comments, layout or the order of nodes.
     pub text: String,
-    /// The fields of that text.
+    /// The fields of that text, without the sections that only end something.
     pub given: ClusterSpec,
     /// The spec with its defaults filled in. An observer's is in the present stage of TLS.
     pub wanted: Wanted,
@@ -44,7 +44,8 @@ impl HostSpec {
     ///
     /// The spec is invalid, names no hosts, or is too long.
     pub fn new(cluster: &EtcdCluster) -> Result<HostSpec, SpecError> {
-        let wanted = cluster.resolve(&BTreeMap::new())?;
+        let effective = EtcdCluster { spec: cluster.spec.succeeding(None), ..cluster.clone() };
+        let wanted = effective.resolve(&BTreeMap::new())?;
         let mut given = cluster.spec.clone();
         let is_paused = given.is_paused();
         if let Some(nodes) = &mut given.nodes {
@@ -91,7 +92,7 @@ impl HostSpec {
         };
         let metadata = Metadata { name: wanted.name.clone(), namespace: None };
         let refuse = |what| SpecError::at("spec", what, "shorten options.settings or auth");
-        let given = spec.clone();
+        let given = spec.succeeding(None);
         let text = to_yaml_text(&EtcdCluster { metadata, spec, ..cluster.clone() })
             .map_err(|error| refuse(error.to_string()))?;
         if text.len() > MAX_SPEC_BYTES {
@@ -111,6 +112,23 @@ impl HostSpec {
         let mut cluster = parse_saved_spec(&self.text, "the spec in force")?;
         cluster.spec.hosts.get_or_insert_default().release = Some(is_releasing);
         HostSpec::new(&cluster)
+    }
+
+    /// The same spec with the protections of `in_force` for which it has no section (safety 61).
+    ///
+    /// # Errors
+    ///
+    /// Those do not fit its other fields.
+    pub fn keeping(&self, in_force: &HostSpec) -> Result<HostSpec, SpecError> {
+        let mut cluster = parse_saved_spec(&self.text, "the cluster file")?;
+        cluster.spec = cluster.spec.keeping(&in_force.given);
+        HostSpec::new(&cluster)
+    }
+
+    /// The paths of the sections that [`Self::keeping`] takes from `in_force`.
+    pub fn kept_sections(&self, in_force: &HostSpec) -> Vec<&'static str> {
+        let written = parse_saved_spec(&self.text, "the cluster file");
+        written.map(|file| file.spec.kept_sections(Some(&in_force.given))).unwrap_or_default()
     }
 
     /// The stage of TLS in which a cluster with this spec begins. One that is adopted has TLS
@@ -214,9 +232,21 @@ pub(super) struct Proposal {
 }
 
 impl Proposal {
+    /// The successor to the spec in force that this proposes, if any. The sections are kept here, and
+    /// not when the file is read, so that a change of the spec in force does not change any file's text
+    /// and make it a vote.
+    pub(super) fn proposed_after(&self, in_force: &NumberedSpec) -> Option<HostSpec> {
+        if self.against != Some(in_force.number) || self.text == in_force.text {
+            return None;
+        }
+        let former = HostSpec::parse(&in_force.text).ok()?;
+        let successor = HostSpec::parse(&self.text).ok()?.keeping(&former).ok()?;
+        (successor.text != in_force.text).then_some(successor)
+    }
+
     /// Whether this proposes a successor to the spec in force.
     pub(super) fn is_open(&self, in_force: &NumberedSpec) -> bool {
-        self.against == Some(in_force.number) && self.text != in_force.text
+        self.proposed_after(in_force).is_some()
     }
 }
 
@@ -239,7 +269,7 @@ impl NumberedSpec {
     /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if
     /// the host is silent or its file has an error.
     pub(super) fn missing_votes(&self, text: &str, files: &[Option<&Proposal>]) -> usize {
-        let votes = files.iter().flatten().filter(|it| it.is_open(self) && it.text == text);
+        let votes = files.iter().flatten().filter(|file| file.text == text && file.is_open(self));
         quorum(files.len()).saturating_sub(votes.count())
     }
 
@@ -254,7 +284,7 @@ impl NumberedSpec {
         let has_majority = |it: &&Proposal| self.missing_votes(&it.text, files) == 0;
         let elected = || files.iter().copied().flatten().find(has_majority);
         let chosen = applied.find(|it| it.is_open(self)).or_else(elected)?;
-        let (text, progress) = (chosen.text.clone(), self.progress.clone());
+        let (text, progress) = (chosen.proposed_after(self)?.text, self.progress.clone());
         Some(NumberedSpec { number: self.number.next(term), text, progress })
     }
 }
@@ -265,13 +295,26 @@ mod tests {
 
     use super::*;
 
+    fn spec_of(names: [&str; 3], more: &str) -> HostSpec {
+        let nodes = names.map(|name| format!("{{name: {name}, address: {name}.test}}")).join(", ");
+        let head = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: x}";
+        let text = format!("{head}\nspec:\n  nodes: [{nodes}]\n  {more}\n");
+        HostSpec::new(&parse_cluster_file(&text, "file").unwrap()).unwrap()
+    }
+
+    fn text_with(more: &str) -> String {
+        spec_of(["a", "b", "c"], more).text
+    }
+
     #[test]
     fn only_changes_of_the_spec_in_force_are_votes_and_silent_hosts_count_against_them() {
         let number = SpecNumber { term: 4, counter: 2 };
-        let in_force = NumberedSpec { number, text: "old".into(), progress: Progress::default() };
-        let file = |text: &str, against| Proposal { text: text.into(), against };
-        let (new, typo) = (file("new", Some(number)), file("nwe", Some(number)));
-        let (stale, first) = (file("new", Some(SpecNumber::default())), file("new", None));
+        let in_force = NumberedSpec { number, text: text_with(""), progress: Progress::default() };
+        let file = |more: &str, against| Proposal { text: text_with(more), against };
+        let new = file("peerPort: 12", Some(number));
+        let typo = file("peerPort: 21", Some(number));
+        let stale = file("peerPort: 12", Some(SpecNumber::default()));
+        let first = file("peerPort: 12", None);
         let next = |applied: Option<&Proposal>, files: &[Option<&Proposal>]| {
             in_force.successor(3, applied.into_iter(), files)
         };
@@ -279,21 +322,34 @@ mod tests {
         assert_eq!(next(None, &[Some(&new), Some(&typo), None]), None);
         assert_eq!(next(Some(&stale), &[Some(&new), Some(&stale), Some(&first)]), None);
         let elected = next(None, &[Some(&typo), Some(&new), Some(&new)]).unwrap();
-        assert!(elected.text == "new" && elected.number > number);
+        assert!(elected.text == new.text && elected.number > number);
         assert_eq!(next(Some(&new), &[None, None, None]), Some(elected));
     }
 
     #[test]
-    fn comments_and_the_order_of_nodes_do_not_make_another_spec() {
-        let spec = |names: [&str; 3], more: &str| {
-            let nodes = names.map(|it| format!("{{name: {it}, address: {it}.test}}")).join(", ");
-            let head = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: x}";
-            let text = format!("{head}\nspec:\n  nodes: [{nodes}]\n  {more}\n");
-            HostSpec::new(&parse_cluster_file(&text, "file").unwrap()).unwrap()
+    fn a_majority_of_files_without_a_section_keeps_it_and_a_written_value_ends_it() {
+        const PROTECTED: &str = "tls: {}\n  backup: {store: {path: /b}}";
+        let in_force = spec_of(["a", "b", "c"], PROTECTED).to_first();
+        let elected = |more: &str| {
+            let file = Proposal { text: text_with(more), against: Some(in_force.number) };
+            let successor = in_force.successor(1, std::iter::empty(), &[Some(&file); 3])?;
+            Some(HostSpec::parse(&successor.text).unwrap())
         };
-        let plain = spec(["a", "b", "c"], "");
-        assert_eq!(plain, spec(["c", "a", "b"], "paused: false # again"));
-        assert_ne!(plain.text, spec(["a", "b", "c"], "paused: true").text);
+        assert_eq!(elected(""), None);
+
+        let changed = elected("peerPort: 12").unwrap();
+        assert_eq!(changed.text, text_with(&format!("{PROTECTED}\n  peerPort: 12")));
+
+        let ended = elected("backup: {enabled: false}").unwrap();
+        assert!(ended.given.tls.is_some() && ended.given.backup.is_none());
+        assert!(!ended.wanted.upkeep.compaction.has_continuous_backups);
+    }
+
+    #[test]
+    fn comments_and_the_order_of_nodes_do_not_make_another_spec() {
+        let plain = spec_of(["a", "b", "c"], "");
+        assert_eq!(plain, spec_of(["c", "a", "b"], "paused: false # again"));
+        assert_ne!(plain.text, text_with("paused: true"));
         assert_eq!(HostSpec::parse(&plain.text).unwrap(), plain);
     }
 }

@@ -120,7 +120,7 @@ impl LocalExecutor {
             // left from a start that never wrote any.
             self.home.node_home(node_name).clear_stamp(lock)?;
         }
-        let founding = Founding::new(FoundingId(random_id()?), wanted);
+        let founding = Founding::new(wanted.defaults.founding_id(random_id()?), wanted);
         let id = founding.id;
         file.record.founding = Some(founding);
         self.home.write_record(&file)?;

@@ -109,6 +109,9 @@ pub struct RecoveryRecord {
     pub number: u32,
     /// The former cluster, until all of its data is set aside.
     pub ended_cluster: Option<ClusterId>,
+    /// The founding of the former cluster, whose defaults the next one gets. 0.4 did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_founding: Option<quorate_cluster::FoundingId>,
 }
 
 impl RecordFile {

@@ -2,10 +2,10 @@
 //! cluster's home. Commands such as `quorate status` read it, because the user does not name the
 //! cluster file again for them.
 
-use quorate_cluster::Wanted;
 use quorate_cluster::spec::{EtcdCluster, parse_saved_spec};
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::yaml::to_yaml_text;
+use quorate_cluster::{Defaults, Wanted};
 
 use super::cluster_file::{self, SpecSource};
 use super::home::{ClusterHome, RecordFile};
@@ -30,11 +30,12 @@ pub(crate) fn read_wanted(
     let (spec, text) = read_spec(home)?;
     let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
     let (mut wanted, _) = cluster_file::resolve_spec(&spec, Some(source), Some(record_file))?;
+    wanted.follow_defaults(home.read_defaults()?.unwrap_or(Defaults::Safe));
     home.follow_standby_record(&mut wanted);
     Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
 }
 
-/// The spec as it was written, without its defaults filled in, and its text.
+/// The spec in force, without its defaults filled in, and its text.
 pub(crate) fn read_spec(home: &ClusterHome) -> Result<(EtcdCluster, String), RunError> {
     let path = home.dir().join(FILE_NAME);
     let text = std::fs::read_to_string(&path).map_err(|it| RunError::Failed {
@@ -42,6 +43,7 @@ pub(crate) fn read_spec(home: &ClusterHome) -> Result<(EtcdCluster, String), Run
         source: it.into(),
     })?;
     let name = path.display().to_string();
-    let spec = parse_saved_spec(&text, &name).map_err(|e| BadInput(e.to_string()))?;
-    Ok((spec, text))
+    let saved = parse_saved_spec(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    // The copy of an agent still has the sections that only end something.
+    Ok((EtcdCluster { spec: saved.spec.succeeding(None), ..saved }, text))
 }

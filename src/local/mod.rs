@@ -30,6 +30,7 @@ mod run_error;
 pub(crate) mod shared_files;
 pub mod status_files;
 pub(crate) mod step_log;
+mod succession;
 mod tls;
 pub mod tls_files;
 pub mod trial_start;

@@ -311,7 +311,9 @@ impl LocalExecutor {
         abort_if_requested("recover", "before");
         let mut file = self.read_record_file(wanted)?;
         let number = remains.earlier_recoveries + 1;
-        file.recovery = Some(RecoveryRecord { number, ended_cluster: Some(remains.cluster) });
+        let former_founding = file.record.founding.as_ref().map(|founding| founding.id);
+        file.recovery =
+            Some(RecoveryRecord { number, ended_cluster: Some(remains.cluster), former_founding });
         file.record = ClusterRecord::default();
         self.home.write_record(&file)?;
         abort_if_requested("recover", "decided");

@@ -20,6 +20,7 @@ pub struct LocalTurn<'a> {
     print: &'a mut dyn FnMut(&str),
     services: ServiceStatus,
     spec_problem: Option<&'a str>,
+    kept_sections: &'a [&'static str],
 }
 
 impl<'a> LocalTurn<'a> {
@@ -32,12 +33,17 @@ impl<'a> LocalTurn<'a> {
         print: &'a mut dyn FnMut(&str),
     ) -> Self {
         let services = ServiceStatus::default();
-        LocalTurn { local, spec, wanted, print, services, spec_problem: None }
+        LocalTurn { local, spec, wanted, print, services, spec_problem: None, kept_sections: &[] }
     }
 
-    /// The same turn, whose report says why the present cluster file is not followed.
-    pub(super) fn with_spec_problem(self, spec_problem: Option<&'a str>) -> Self {
-        LocalTurn { spec_problem, ..self }
+    /// The same turn, whose report says why the present cluster file is not followed, and which
+    /// sections are in force although it lacks them.
+    pub(super) fn with_state_of_file(
+        self,
+        spec_problem: Option<&'a str>,
+        kept_sections: &'a [&'static str],
+    ) -> Self {
+        LocalTurn { spec_problem, kept_sections, ..self }
     }
 
     /// The state of TLS, users and backups.
@@ -192,8 +198,13 @@ impl Executor for LocalTurn<'_> {
     }
 
     fn facts(&self, _: &Observed) -> Facts {
-        let facts = self.local.home.facts(self.spec.is_paused(), self.spec_problem);
-        Facts { services: self.services(), of_reconciler: self.local.failures.problems(), ..facts }
+        Facts {
+            services: self.services(),
+            of_reconciler: self.local.failures.problems(),
+            kept_sections: self.kept_sections.to_vec(),
+            lacks_tls_choice: self.spec.tls.is_none(),
+            ..self.local.home.facts(self.spec.is_paused(), self.spec_problem)
+        }
     }
 
     async fn publish(

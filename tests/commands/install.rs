@@ -66,6 +66,7 @@ kind: EtcdCluster
 metadata:
   name: demo
 spec:
+  tls: {peer: {mode: Disabled}, client: {mode: Disabled}}
   nodes:
   - {name: etcd1, address: 192.0.2.1}
   - {name: etcd2, address: 192.0.2.2}
@@ -79,6 +80,15 @@ const INSTALL: &str = "./quorate install -f cluster.yaml";
 fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_with_a_real_etcd() {
     on_new_host(|| {
         let agent = || run("xargs -0 </proc/$(cat properties/quorate.service.MainPID)/cmdline", 0);
+
+        // A file without a choice about TLS can join a cluster, but cannot found one.
+        let without_choice = install_edited("/tls:/d") + " --check";
+        let printed = run_without_change(&without_choice, 2);
+        assert_has(&printed, &["error: spec.tls: ", "quorate create-ca", "mode: Disabled"]);
+        let member = TcpListener::bind("192.0.2.2:2380").unwrap();
+        run_without_change(&without_choice, 0);
+        drop(member);
+
         let printed = run_without_change(&format!("{INSTALL} --check"), 0);
         assert_has(
             &printed,
@@ -163,7 +173,8 @@ fn an_agent_of_external_members_is_installed_and_hands_its_backups_to_an_adoptio
 fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
     on_new_host(|| {
         run("printf '#!/bin/sh\\n' >bin/kubeadm; chmod +x bin/kubeadm", 0);
-        let issuer = "$a\\  hosts: {}\\n  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
+        let issuer =
+            "/tls:/c\\  hosts: {}\\n  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
         run(&(install_edited(issuer) + " --force"), 0);
         assert_has(&run("cat calls", 0), &["enable --now quorate-renew.timer"]);
         let renewals = ["etcd-server", "etcd-peer", "apiserver-etcd-client"].map(|it| {
@@ -184,10 +195,11 @@ fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
 #[test]
 fn the_quick_start_leaves_an_agent_that_waits_for_the_other_hosts() {
     on_new_host(|| {
-        let [init, install, status] =
+        let [init, create_ca, install, status] =
             quorate_testkit::manual::scripts_in("docs/hosts.md", "Quick start");
         run(&format!("rm cluster.yaml; ln -s /run/quorate bin; {init}"), 0);
-        run(&format!("sed -i s/192.0.2.1/192.0.2./ cluster.yaml; {install}"), 0);
+        run(&format!("sed -i s/192.0.2.1/192.0.2./ cluster.yaml; {create_ca}"), 0);
+        run(&install, 0);
         assert_has(&run(&status, 4), &["192.0.2.1 (this host)", "silent"]);
     });
 }
@@ -255,7 +267,8 @@ fn missing_passwords_and_keys_are_errors_and_a_missing_store_is_a_warning() {
         let fields = "  tls: {}
   auth: {users: [{name: app, passwordFile: /run/password}]}
   backup: {store: {path: /run/store}, encryption: {identityFile: /run/key}}";
-        run(&format!("echo '{fields}' >>cluster.yaml; ./quorate create-ca -f cluster.yaml"), 0);
+        run(&format!("sed -i /tls:/d cluster.yaml; echo '{fields}' >>cluster.yaml"), 0);
+        run("./quorate create-ca -f cluster.yaml", 0);
         let findings =
             ["error: spec.auth", "error: spec.backup.encryption", "warning: spec.backup.store"];
         assert_has(&run_without_change(INSTALL, 2), &findings);
@@ -305,7 +318,7 @@ fn a_new_host_with_another_ca_than_its_cluster_is_refused() {
     on_new_host(|| {
         // The agent of the second host runs at the other end of the link.
         run(
-            "echo '  tls: {}' >>cluster.yaml; mkdir other; cp cluster.yaml other
+            "sed -i 's/tls:.*/tls: {}/' cluster.yaml; mkdir other; cp cluster.yaml other
              ./quorate create-ca -f cluster.yaml; ./quorate create-ca -f other/cluster.yaml
              ip route del local 192.0.2.2/31 dev lo
              unshare --net sleep 600 >/dev/null 2>&1 & host=$!

@@ -196,6 +196,13 @@ impl Host {
         self.quorate(&[command, "-f", "other.yaml"])
     }
 
+    /// Applies a cluster file, whatever the cluster loses by it. That has to succeed.
+    #[track_caller]
+    pub(crate) fn apply_with_losses(&self, text: &str) {
+        write_whole(&self.disk().join("etc/other.yaml"), text);
+        self.quorate(&["apply", "-y", "-f", "other.yaml"]).ok();
+    }
+
     /// Waits until the status on this host passes the test.
     #[track_caller]
     pub(crate) fn reports(&self, what: &str, test: impl Fn(&Status) -> bool) -> Status {

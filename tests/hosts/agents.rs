@@ -9,6 +9,7 @@ use quorate_testkit::cluster::SOON;
 use quorate_testkit::member::Engine;
 use quorate_testkit::namespaces::shell;
 use quorate_testkit::process::Signal;
+use quorate_testkit::spec::PLAIN_TEXT;
 use quorate_testkit::wait::now;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 
@@ -236,7 +237,13 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
         let program = lab.dir.join("quorate");
         replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
         lab.edit(|spec| spec.rollout.clear());
-        let (ids, writer) = (lab.found(), lab.writer());
+        // The file has no `tls`, which this release would refuse for a new cluster.
+        let file = lab.yaml().replace(PLAIN_TEXT, "");
+        for host in lab.three() {
+            host.install(&file);
+        }
+        wait_for("three voters", || lab.ready_voters());
+        let (ids, writer) = (lab.ids(), lab.writer());
         replace(&program, quorate_testkit::quorate_binary());
         // In this order, lead agents of both releases have to permit a restart.
         let [leader, first, last] = lab.leader_first::<3>();
@@ -250,6 +257,10 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
             wait_for("its member", || lab.ready_voters());
         }
         assert_eq!(lab.healed(), ids);
+        first.reports("the open ports", |status| status.mentions("without a certificate"));
+
+        last.install(&file);
+        lab.replaced(&ids, &[last]);
         lab.verify(writer).none_failed();
     });
 }

@@ -8,6 +8,7 @@ use quorate_testkit::files::copy_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
+use quorate_testkit::spec::PLAIN_TEXT;
 use quorate_testkit::wait::throughout;
 
 use crate::agent::{ABORT, KILLED};
@@ -19,7 +20,7 @@ on_both_engines![
     all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile,
     nothing_starts_while_a_file_differs_or_is_of_another_cluster,
     a_new_host_refuses_a_typo_and_a_file_without_its_address,
-    an_address_that_is_nobodys_is_named_and_can_be_corrected,
+    an_address_that_is_nobodys_and_a_missing_choice_of_tls_are_named_and_can_be_corrected,
     a_host_that_is_killed_after_its_promise_takes_part,
     #[ignore = "for `make torture`"]
     a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding,
@@ -104,16 +105,30 @@ fn a_new_host_refuses_a_typo_and_a_file_without_its_address(engine: Engine) {
     });
 }
 
-fn an_address_that_is_nobodys_is_named_and_can_be_corrected(engine: Engine) {
+fn an_address_that_is_nobodys_and_a_missing_choice_of_tls_are_named_and_can_be_corrected(
+    engine: Engine,
+) {
     in_lab(engine, |lab| {
-        let [first, second, third] = lab.three();
+        let hosts @ [first, second, third] = lab.three();
         for host in [first, second] {
             host.install(&lab.yaml().replace(&third.address(), "192.168.2.221"));
             host.prints("192.168.2.221");
         }
         lab.runs_nothing(A_MOMENT);
+
+        let without_choice = lab.yaml().replace(PLAIN_TEXT, "");
+        first.write_file(&without_choice);
+        second.write_file(&without_choice);
+        third.install(&without_choice);
+        for host in hosts {
+            host.reports("both ways", |status| {
+                let ways = ["SpecRefused", "quorate create-ca", "mode: Disabled"];
+                ways.iter().all(|words| status.mentions(words))
+            });
+        }
+        lab.runs_nothing(A_WHILE);
+
         lab.write_files();
-        third.install(&lab.yaml());
         lab.healed();
         lab.verify(lab.writer());
     });
@@ -208,7 +223,7 @@ fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled
         lab.found();
         let old_file = lab.yaml();
         lab.edit(|spec| spec.nodes = nodes(5));
-        lab.hosts[0].quorate_on("apply", &lab.yaml()).ok();
+        lab.hosts[0].apply_with_losses(&lab.yaml());
         for host in &lab.hosts[3..] {
             host.install(&lab.yaml());
         }

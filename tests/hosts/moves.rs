@@ -54,7 +54,7 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over(engine: Engine) {
         });
         follower.open_firewall();
         first.is_healthy();
-        first.quorate_on("apply", &lab.yaml()).ok();
+        first.apply_with_losses(&lab.yaml());
         third.reports("the reverted spec", |it| it.mentions("RelayInUse"));
         let (writer, node) = (lab.writer(), second.node());
         delete_dir_if_exists(&second.data());
@@ -74,7 +74,7 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over(engine: Engine) {
         });
         source.power_off();
         first.is_healthy();
-        first.quorate_on("apply", &lab.yaml()).ok();
+        first.apply_with_losses(&lab.yaml());
         lab.verify(writer).none_failed();
 
         assert!(first.quorate(&["hand-over", "-y", "final.db"]).ok().contains("snapshot restore"));

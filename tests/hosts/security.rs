@@ -14,6 +14,7 @@ use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 use quorate_testkit::cluster::{SOON, etcdctl};
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
+use quorate_testkit::spec::PLAIN_TEXT;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
@@ -86,7 +87,7 @@ impl Host {
 }
 
 pub(crate) fn with_fields(lab: &Lab, fields: &[&str]) -> String {
-    format!("{}  {}\n", lab.yaml(), fields.join("\n  "))
+    lab.spec().yaml_with(fields)
 }
 
 pub(crate) fn install(host: &Host, file: &str, ca: &str) {
@@ -260,17 +261,17 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write(engine
     in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let hosts @ [first, second, third] = lab.three();
-        let apply = |fields: &[&str]| first.quorate_on("apply", &with_fields(lab, fields)).ok();
+        let apply = |fields: &[&str]| first.quorate_on("apply", &with_fields(lab, fields));
         let ca = first.create_ca(&[]);
         write_whole(&second.ca_file(), &ca);
-        apply(&["tls: {client: {mode: Preferred}}"]);
+        apply(&["tls: {client: {mode: Preferred}}"]).ok();
         first.reports("the host without the CA", |it| it.mentions("quorate create-ca"));
         lab.stays(&ids, A_WHILE);
         write_whole(&third.ca_file(), &ca);
         wait_for_move(second, "Required");
         let before = second.reaches("Preferred", "Settled");
         use_tls(&writer, lab, first);
-        apply(&["tls: {formerCaDays: 0}"]);
+        apply(&["tls: {formerCaDays: 0}"]).ok();
         second.reaches("Required", "Settled");
 
         let (former_ca, ca) = (ca, first.create_ca(&["--replace"]));
@@ -294,10 +295,25 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write(engine
         assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1);
         write_whole(&first.ca_file(), &ca);
 
-        apply(&["tls: {peer: {mode: Disabled}, client: {mode: Preferred}}"]);
+        // Files that have lost the section are no vote against it, whatever else they change.
+        let without_tls = with_fields(lab, &["maintenance: {hashCheckSeconds: 999}"]);
+        for host in hosts {
+            host.write_file(&without_tls.replace(PLAIN_TEXT, ""));
+        }
+        let status = first.reports("the files in force", |status| {
+            hosts.iter().all(|host| status.host(&host.name)["file"] == "in-force")
+        });
+        assert!(status.mentions("spec.tls is left out, so it stays"), "{}", status.json);
+        let in_force = apply(&["tls: {formerCaDays: 0}", "maintenance: {hashCheckSeconds: 999}"]);
+        assert!(in_force.ok().contains("does not differ"));
+
+        let weaker = "tls: {peer: {mode: Disabled}, client: {mode: Preferred}}";
+        let unconfirmed = apply(&[weaker]);
+        assert!(unconfirmed.code == Some(2) && unconfirmed.stderr.contains("say yes with -y"));
+        first.apply_with_losses(&with_fields(lab, &[weaker]));
         wait_for_move(second, "Disabled");
         writer.use_endpoints(&lab.endpoints());
-        apply(&[]);
+        first.apply_with_losses(&with_fields(lab, &[PLAIN_TEXT]));
         second.reports("plain text", |it| it.code == Some(0) && it.json["tls"].is_null());
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();

@@ -38,7 +38,7 @@ fn by_hand(lab: &Lab, remove: impl FnOnce(), add: impl FnOnce()) {
         host.install(SAMPLE);
     }
     let (ids, writer) = (lab.healed(), lab.writer());
-    second.quorate_on("apply", &format!("{SAMPLE}  paused: true\n")).ok();
+    second.apply_with_losses(&format!("{SAMPLE}  paused: true\n"));
     for host in lab.three() {
         host.reports("the pause", |status| status.code == Some(3) && status.mentions("paused"));
     }

@@ -86,7 +86,8 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user(engine: Engine
     cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}", &backup]);
     eventually("a full", SOON, || read("backup.log").find("stored a full").ok_or("there is none"));
     // The job is ended before the user is removed, so that no later full lacks that user.
-    cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}"]);
+    let ended = "backup: {enabled: false}";
+    cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}", ended]);
     eventually("the job to end", SOON, || read("backup.log").find("last changes").ok_or("it runs"));
     cluster.declare(&["tls: {}", "auth: {}"]);
     eventually("the removal", SOON, || read("auth.json").find("removedUsers").ok_or("not yet"));

@@ -108,6 +108,8 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     fs::create_dir(&store).unwrap();
     wait_for_drill(&cluster);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
+    // A file that has lost the section of the key ends no encryption.
+    cluster.declare(&[&format!("backup: {{{to}, changesSeconds: 1}}")]);
     // The job goes on with a new key, and the former one is no longer needed for the restores.
     create_key(&key);
     eventually("a full with the new key", SOON, || {

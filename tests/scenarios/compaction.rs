@@ -9,9 +9,10 @@ use quorate_testkit::{on_both_engines, wire};
 
 use crate::remedies::{printed_command, run_in_shell};
 
-on_both_engines![a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request];
+on_both_engines![a_quota_full_of_history_frees_itself_unless_the_spec_says_otherwise];
 
 const QUOTA_BYTES: u64 = 4 << 20;
+const ONLY_FOR_KUBERNETES: &str = "maintenance: {compactWhenFull: Auto}";
 
 /// Fills the quota while `quorate up` is away.
 fn fill_with_history(cluster: &Cluster) {
@@ -19,10 +20,11 @@ fn fill_with_history(cluster: &Cluster) {
     wire::fill_with_history(&cluster.endpoints(), QUOTA_BYTES);
 }
 
-fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine: Engine) {
+fn a_quota_full_of_history_frees_itself_unless_the_spec_says_otherwise(engine: Engine) {
     let mut cluster = Cluster::declared_on(engine, 1);
     cluster.spec.options.push(format!("quotaBackendBytes: {QUOTA_BYTES}"));
-    cluster.write_spec();
+    cluster.spec.options.push("settings: {auto-compaction-retention: 1h}".to_owned());
+    cluster.declare(&[ONLY_FOR_KUBERNETES]);
     cluster.up();
     let endpoints = cluster.endpoints();
     let put = |key: &str| eventually("room", SOON, || wire::put(&endpoints, key, b"0"));
@@ -34,27 +36,26 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
     std::thread::sleep(Duration::from_millis(1500));
     assert!(cluster.etcdctl_says(3, &["get", "kept", &first]).contains("kept"));
 
-    cluster.declare(&["maintenance: {compactWhenFull: Always}"]);
+    // The default compacts, whatever the retention is.
+    cluster.declare(&[]);
     cluster.told_in_order(&["% of the quota is in use)", "disarm the alarm NOSPACE"]);
     let revision = put("compact_rev_key");
     fill_with_history(&cluster);
-    cluster.declare(&[]);
+    cluster.declare(&[ONLY_FOR_KUBERNETES]);
     cluster.start_up(&[]);
     put("after");
     let refusal = cluster.etcdctl(3, &["get", "kept", &format!("--rev={revision}")]).text();
     assert!(refusal.contains("has been compacted"), "{refusal}");
     assert!(cluster.etcdctl_says(3, &["get", "kept"]).contains("kept"));
 
-    // A retention wins, so the status names it, and has a command that ends the alarm as it is printed.
-    cluster.spec.options.push("settings: {auto-compaction-retention: 1h}".to_owned());
-    cluster.write_spec();
+    // If the spec keeps the history, the status has a command that ends the alarm as it is printed.
+    cluster.declare(&["maintenance: {compactWhenFull: Never}"]);
     let find = |reason: &str| {
         eventually(reason, SOON, || {
             let (_, report) = cluster.try_status()?;
             report.problems.into_iter().find(|it| it.reason == reason).ok_or(report.sentence)
         })
     };
-    assert!(find("RetentionWins").cause.contains("(1h)"));
     cluster.healed();
     fill_with_history(&cluster);
     cluster.start_up(&[]);
@@ -68,7 +69,7 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
 
     // If the spec leaves the alarm to a person, the status has a second command once there is room.
     fill_with_history(&cluster);
-    cluster.declare(&["maintenance: {disarmNoSpace: false}"]);
+    cluster.declare(&["maintenance: {compactWhenFull: Never, disarmNoSpace: false}"]);
     cluster.start_up(&[]);
     for words in ["etcdctl compaction", "etcdctl alarm disarm"] {
         run_in_shell(&printed_command(&cluster, words)).ok();

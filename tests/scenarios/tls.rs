@@ -12,6 +12,7 @@ use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::{Ran, kill_all_of};
+use quorate_testkit::spec::PLAIN_TEXT;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
@@ -96,10 +97,23 @@ fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write(e
     assert_ne!(put(&cluster, &client, &alice).code, Some(0), "the former CA is still trusted");
     assert!(cluster.list().is_err(), "plain text is still served");
 
+    // An older file comes back, and is still there when `up` starts again.
+    cluster.write_spec();
+    for restarts_up in [false, true] {
+        if restarts_up {
+            cluster.kill_up();
+            cluster.start_up(&[]);
+        }
+        eventually("the kept section", SOON, || {
+            let status = reaches(&cluster, ["Required", "Required", "Settled"]).to_string();
+            if status.contains("spec.tls is left out") { Ok(()) } else { Err(status) }
+        });
+    }
+
     declare(&cluster, "{peer: {mode: Disabled}, client: {mode: Preferred}}");
     eventually("plain text to be served again", SOON * 3, || cluster.list());
     writer.use_endpoints(&cluster.endpoints());
-    cluster.write_spec();
+    cluster.declare(&[PLAIN_TEXT]);
     reaches(&cluster, ["Disabled", "Disabled", "Settled"]);
     assert_eq!(cluster.healed(), members);
     cluster.verify(writer).none_failed();

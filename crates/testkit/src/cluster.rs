@@ -207,7 +207,7 @@ impl Cluster {
 
     /// As [`Cluster::write_spec`], with further fields of `spec`, one on each line.
     pub fn declare(&self, fields: &[&str]) {
-        let text = format!("{}  {}\n", self.spec.yaml(), fields.join("\n  "));
+        let text = self.spec.yaml_with(fields);
         write_whole(&self.home.manifest(), &text);
     }
 

@@ -1,12 +1,15 @@
 //! The manifest of a test's cluster, on addresses that no other test has.
 
 use std::fmt::Write;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use super::wait::eventually;
+
+/// The line of a spec that turns TLS off.
+pub const PLAIN_TEXT: &str = "tls: {peer: {mode: Disabled}, client: {mode: Disabled}}";
 
 /// A part of the loopback network that belongs to one test while this lives.
 pub struct Addresses {
@@ -80,6 +83,12 @@ impl Spec {
 
     /// The manifest.
     pub fn yaml(&self) -> String {
+        self.yaml_with(&[])
+    }
+
+    /// The manifest with these further lines below `spec:`. Nodes beyond loopback need a choice about
+    /// TLS, which is [`PLAIN_TEXT`] unless a line makes it.
+    pub fn yaml_with(&self, fields: &[&str]) -> String {
         let mut text = String::from("apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\n");
         let _ = writeln!(text, "metadata: {{name: {}}}\nspec:\n  nodes:", self.name);
         for (name, address) in &self.nodes {
@@ -94,6 +103,14 @@ impl Spec {
             if !lines.is_empty() {
                 let _ = writeln!(text, "  {section}:\n    {}", lines.join("\n    "));
             }
+        }
+
+        let is_on_loopback = self.nodes.iter().all(|(_, address)| {
+            address == "localhost" || address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        });
+        let needs_choice = !is_on_loopback && !fields.iter().any(|line| line.starts_with("tls:"));
+        for line in fields.iter().chain(needs_choice.then_some(&PLAIN_TEXT)) {
+            let _ = writeln!(text, "  {line}");
         }
         text
     }

@@ -8,6 +8,7 @@ mod certificates;
 mod disk;
 mod files;
 mod member_user;
+mod new_cluster;
 mod other_hosts;
 mod renewal;
 mod secrets;
@@ -25,7 +26,7 @@ pub(crate) use self::files::{CLUSTER_FILE, plan_changes, plan_changes_for_care};
 use self::member_user::MemberUser;
 pub(crate) use self::secrets::check as check_secrets;
 pub(crate) use self::systemd::{agent_pid, check_systemd, restart_agent};
-use super::checks::{FileUse, check_engine_for_handover, check_host_spec, check_null_fields};
+use super::checks::{FileUse, check_change, check_engine_for_handover, check_host_spec};
 use super::run::default_home;
 use super::{HostSpec, RunningEtcd, is_host_home};
 use crate::local::cluster_file::{self, LoadedSpec, SpecSource};
@@ -65,6 +66,7 @@ pub(crate) async fn check_host(
     findings.extend(member_user::check(installation));
     findings.extend(disk::check(installation.home.dir()));
     findings.extend(other_hosts::check(installation).await);
+    findings.extend(new_cluster::check(spec, installation).await);
     findings.extend(certificates::check(spec, &installation.home));
     findings.extend(certificates::check_ca(spec, installation).await);
     findings.extend(secrets::check(spec).await);
@@ -84,7 +86,7 @@ pub(crate) async fn check_input(
     let own_nodes = find_own_nodes(&wanted, is_host_home(&home) || spec.spec.hosts.is_some())
         .map_err(|it| SpecSource::spec_error(source, it))?;
     check_host_spec(spec, &wanted, source)?;
-    check_null_fields(spec, source, &home, FileUse::Followed, found)?;
+    check_change(spec, source, &home, FileUse::Followed, found)?;
     let host_spec = HostSpec::new(spec).map_err(|it| SpecSource::spec_error(source, it))?;
     let adopted = find_etcds_to_adopt(&host_spec, &own_nodes, &home).await?;
     let adopted_engine = adopted.first().map(|it| it.1.service.program.clone());

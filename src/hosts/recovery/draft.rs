@@ -45,7 +45,7 @@ impl Agent {
         let (home, lock) = self.lock_node(&place.node)?;
         // The IDs are random, so that two recoveries that do not know of each other never share
         // one.
-        let (id, cluster) = (FoundingId(getrandom::u64()?), ClusterId(getrandom::u64()?));
+        let (id, cluster) = (self.draw_founding_id()?, ClusterId(getrandom::u64()?));
         // The page has to be served while the files are copied.
         let runtime = tokio::runtime::Handle::current();
         let write = move || runtime.block_on(home.write_recovery_draft(&lock, cluster, id));
@@ -88,6 +88,11 @@ impl Agent {
         self.make_snapshot(&origin.map_err(refuse)?).await
     }
 
+    /// The recovered cluster has the clients of the lost one, so it keeps its defaults.
+    fn draw_founding_id(&self) -> Result<FoundingId, HostError> {
+        Ok(self.observer.spec().wanted.defaults.founding_id(getrandom::u64()?))
+    }
+
     fn revision_bump(&self) -> u64 {
         revision_bump(self.observer.host.recoveries.len() as u64)
     }
@@ -106,7 +111,7 @@ impl Agent {
     pub(super) async fn restore_draft(&self, place: &Place) -> Result<Draft, HostError> {
         self.observer.home.node_home(&place.node).create()?;
         let (home, lock) = self.lock_node(&place.node)?;
-        let (id, wanted) = (FoundingId(getrandom::u64()?), &self.observer.spec().wanted);
+        let (id, wanted) = (self.draw_founding_id()?, &self.observer.spec().wanted);
         let config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
         let has_password = self.observer.spec().given.root_password_file().is_some();
         let request = DraftRequest {

@@ -14,7 +14,8 @@ use super::stop::{nodes_in_stop_order, stop_nodes};
 use super::{Emit, End, Event, Platform, Run, pause_after, write_home_hint};
 use crate::local::cluster_file::{self, LoadedSpec, SpecSource};
 use crate::local::finding::OnFinding;
-use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
+use crate::local::home::{ClusterHome, UpInvocation};
+use crate::local::succession::Successor;
 use crate::local::{
     BadInput, Engine, LocalError, LocalExecutor, LocalTurn, RunError, checks, last_spec,
     null_fields, with_causes,
@@ -26,7 +27,7 @@ pub(crate) struct Start<'a> {
     loaded: LoadedSpec<'a>,
     pub(crate) home: ClusterHome,
     engine: Engine,
-    wanted: Wanted,
+    successor: Successor,
     /// Whether no `up` has used this home before.
     pub(crate) is_new: bool,
 }
@@ -39,19 +40,23 @@ impl<'a> Start<'a> {
         engine: Option<&Path>,
         found: OnFinding<'_>,
     ) -> Result<Self, RunError> {
-        let (spec, source) = (&loaded.spec, loaded.source());
+        let (file, source) = (&loaded.spec, loaded.source());
         let recorded = home.read_record()?;
-        let (wanted, _) = cluster_file::resolve_spec(spec, source, recorded.as_ref())?;
-        cluster_file::refuse_remote_addresses(spec, &wanted, source)?;
-        null_fields::check(spec, source, &home, found)?;
-        checks::check_restore(&spec.spec, &home, source)?;
+        let (as_written, _) = cluster_file::resolve_spec(file, source, recorded.as_ref())?;
+        cluster_file::refuse_remote_addresses(file, &as_written, source)?;
+        null_fields::check(file, source, &home, found)?;
+
+        let successor = home.find_successor(file, source, None)?;
+        let spec = &successor.spec.spec;
+        checks::check_restore(spec, &home, source)?;
         // A cluster that exists starts with the certificates that it has.
-        if recorded.as_ref().is_none_or(|it| it.record.founding.is_none()) {
-            checks::check_issuer(&spec.spec, &wanted, &home, source)?;
+        if recorded.as_ref().is_none_or(|recorded| recorded.record.founding.is_none()) {
+            checks::check_issuer(spec, &successor.wanted, &home, source)?;
         }
+
         let engine = checks::choose_engine(&home, engine)?;
         checks::check_engine_of_data(&engine, &home)?;
-        Ok(Start { loaded, home, engine, wanted, is_new: recorded.is_none() })
+        Ok(Start { loaded, home, engine, successor, is_new: recorded.is_none() })
     }
 
     /// Makes the other checks, which may take seconds.
@@ -59,8 +64,8 @@ impl<'a> Start<'a> {
         &self,
         found: OnFinding<'_>,
     ) -> Result<(), RunError> {
-        let Start { loaded, home, engine, wanted, .. } = self;
-        checks::check_settings(engine, &loaded.spec.spec, wanted, home, loaded.source()).await?;
+        let Start { loaded, home, engine, successor: Successor { spec, wanted, .. }, .. } = self;
+        checks::check_settings(engine, &spec.spec, wanted, home, loaded.source()).await?;
         checks::check_addresses_are_free(wanted, home).await?;
         checks::warn_of_ignored_settings(engine, wanted, found);
         Ok(())
@@ -70,15 +75,10 @@ impl<'a> Start<'a> {
     pub(crate) fn lock_home(&mut self, found: OnFinding<'_>) -> Result<(), RunError> {
         self.home.create()?;
         self.home = self.home.lock()?;
-        // `cluster.json` is read again, because another `up` may have changed it before this one got
-        // the lock.
-        let (spec, recorded) = (&self.loaded.spec, self.home.read_record()?);
-        let (wanted, record) =
-            cluster_file::resolve_spec(spec, self.loaded.source(), recorded.as_ref())?;
-        let changed_record = Some(record).filter(|it| recorded.as_ref() != Some(it));
-        save_spec(&self.home, spec, &wanted, changed_record, found)?;
-        checks::note_kubernetes_only_fields(spec, found);
-        self.wanted = wanted;
+        // The home is read again, because another `up` may have changed it before this one got the lock.
+        self.successor = self.home.find_successor(&self.loaded.spec, self.loaded.source(), None)?;
+        save_spec(&self.home, &self.successor, found)?;
+        checks::note_kubernetes_only_fields(&self.loaded.spec, found);
         Ok(())
     }
 
@@ -89,13 +89,14 @@ impl<'a> Start<'a> {
         signals: StopSignals,
         emit: Emit<'_>,
     ) -> Result<(End, UpInvocation), RunError> {
-        let Start { loaded, home, engine, wanted, .. } = self;
+        let Start { loaded, home, engine, successor, .. } = self;
+        let Successor { spec, wanted, kept_sections, .. } = successor;
         let file = loaded.source().map(|it| (it.path, it.text.as_bytes().to_vec()));
         let mut run = Run::new(&wanted.name, &home, &engine, file, metrics_address, emit)?;
         run.monitor.serve()?;
         (run.emit)(Event::Started(&wanted));
         let executor = LocalExecutor::new(home, engine);
-        let mut machine = Machine { spec: loaded.spec, wanted, executor, observed: None };
+        let mut machine = Machine { spec, wanted, kept_sections, executor, observed: None };
         let end = Box::pin(run.run(&mut machine, signals)).await?;
         Ok((end, run.monitor.invocation))
     }
@@ -104,13 +105,11 @@ impl<'a> Start<'a> {
 /// Writes a spec into the home, where other commands and the next `up` find it.
 fn save_spec(
     home: &ClusterHome,
-    spec: &EtcdCluster,
-    wanted: &Wanted,
-    changed_record: Option<RecordFile>,
+    Successor { spec, wanted, record, .. }: &Successor,
     found: OnFinding<'_>,
 ) -> Result<(), RunError> {
-    if let Some(record) = changed_record {
-        home.write_record(&record)?;
+    if home.read_record()?.as_ref() != Some(record) {
+        home.write_record(record)?;
     }
     last_spec::write_spec(home, spec)?;
     write_home_hint(home, spec.needs_ports(), wanted, found);
@@ -123,6 +122,8 @@ struct Machine {
     spec: EtcdCluster,
     /// The same with its defaults filled in, in the present stage of TLS.
     wanted: Wanted,
+    /// The sections of the spec in force that the file lacks.
+    kept_sections: Vec<&'static str>,
     executor: LocalExecutor,
     /// The observation of the last turn, which tells who leads and has to be stopped last.
     observed: Option<Observed>,
@@ -138,19 +139,24 @@ impl Platform for Machine {
         bytes: Vec<u8>,
     ) -> Result<Option<End>, RunError> {
         let (home, found) = (&run.home, &mut |it| (run.emit)(Event::Finding(it)));
-        let (spec, text) = cluster_file::parse_spec(bytes, path)?;
+        let (written, text) = cluster_file::parse_spec(bytes, path)?;
         let file = SpecSource { path, text: &text };
-        let (source, recorded) = (Some(file), home.read_record()?);
-        let (wanted, record) = cluster_file::resolve_spec(&spec, source, recorded.as_ref())?;
-        cluster_file::refuse_remote_addresses(&spec, &wanted, source)?;
-        null_fields::check_against(&spec, file, &self.spec, found)?;
+        let source = Some(file);
+        let (as_written, _) =
+            cluster_file::resolve_spec(&written, source, home.read_record()?.as_ref())?;
+        cluster_file::refuse_remote_addresses(&written, &as_written, source)?;
+        null_fields::check_against(&written, file, &self.spec, found)?;
+
+        let successor = home.find_successor(&written, source, Some(&self.spec.spec))?;
+        let Successor { spec, wanted, .. } = &successor;
         checks::check_restore(&spec.spec, home, source)?;
         // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
-        checks::check_issuer(&spec.spec, &wanted, home, source)
-            .map_err(|it| RunError::Other(with_causes(&it).into()))?;
-        checks::check_settings(&run.engine, &spec.spec, &wanted, home, source).await?;
-        let changed_record = Some(record).filter(|it| recorded.as_ref() != Some(it));
-        save_spec(home, &spec, &wanted, changed_record, found)?;
+        checks::check_issuer(&spec.spec, wanted, home, source)
+            .map_err(|error| RunError::Other(with_causes(&error).into()))?;
+        checks::check_settings(&run.engine, &spec.spec, wanted, home, source).await?;
+        save_spec(home, &successor, found)?;
+
+        let Successor { spec, wanted, kept_sections, .. } = successor;
         let stage = self.wanted.options.tls.clone().map(|it| it.stage).unwrap_or_default();
         let wanted = home.wanted_in_stage(&wanted, &stage);
         let wanted = Wanted { is_restored: self.wanted.is_restored, ..wanted };
@@ -163,7 +169,7 @@ impl Platform for Machine {
             (run.emit)(Event::Progress("the file has changed; following it"));
             (run.emit)(Event::Wanted(&wanted));
         }
-        (self.spec, self.wanted) = (spec, wanted);
+        (self.spec, self.wanted, self.kept_sections) = (spec, wanted, kept_sections);
         Ok(None)
     }
 
@@ -171,7 +177,7 @@ impl Platform for Machine {
         let former_tls = self.wanted.options.tls.clone();
         let print = &mut |it: &str| (run.emit)(Event::Progress(it));
         let mut turn = LocalTurn::new(&mut self.executor, &self.spec.spec, &mut self.wanted, print)
-            .with_spec_problem(run.file_problem.as_deref());
+            .with_state_of_file(run.file_problem.as_deref(), &self.kept_sections);
         let result = take_turn(&mut turn).await;
         if self.wanted.options.tls != former_tls {
             (run.emit)(Event::Wanted(&self.wanted));

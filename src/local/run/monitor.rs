@@ -12,6 +12,7 @@ use quorate_io::clock::{Clock, Moment};
 use quorate_node::home::ProcessRef;
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use quorate_plan::Step;
+use quorate_plan::report::ProblemKind;
 use quorate_reconcile::metrics::{Metrics, PlatformFacts};
 use quorate_reconcile::{Turn, Work};
 
@@ -97,9 +98,13 @@ impl Monitor {
             _ => None,
         };
         let platform = turn.map(|it| it.report.platform.clone()).unwrap_or_default();
-        let own_problems: Vec<_> =
+        let mut own_problems: Vec<_> =
             executor.failures.problems().iter().map(|it| it.render(&platform)).collect();
         let without_turn = if own_problems.is_empty() { "starting" } else { "observe the cluster" };
+        // Commands do not read the cluster file, so they learn from here what it lacks.
+        let reported = turn.iter().flat_map(|turn| &turn.report.problems);
+        let kept = reported.filter(|problem| problem.kind == ProblemKind::SectionKept);
+        own_problems.extend(kept.map(|problem| problem.render(&platform)));
         let mut state = UpState {
             process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
             step: turn.map_or_else(

@@ -3,7 +3,7 @@
 
 use super::check::CheckResult;
 use super::{BackupSpec, ClusterSpec, EncryptionSpec, SpecError};
-use crate::Defaults;
+use crate::{Defaults, Wanted};
 
 impl ClusterSpec {
     /// The spec that comes into force if this one is accepted. It has the protections of `in_force`
@@ -11,21 +11,26 @@ impl ClusterSpec {
     /// this one turns off.
     #[must_use]
     pub fn succeeding(&self, in_force: Option<&ClusterSpec>) -> ClusterSpec {
-        let mut next = self.clone();
-        if let Some(in_force) = in_force {
-            next.tls = next.tls.or_else(|| in_force.tls.clone());
-            if let Some((tls, former)) = next.tls.as_mut().zip(in_force.tls.as_ref()) {
-                tls.keep_trust_of(former);
-            }
-            next.network_policy = next.network_policy.or_else(|| in_force.network_policy.clone());
-            next.backup = next.backup.or_else(|| in_force.backup.clone());
-            if let Some((backup, former)) = next.backup.as_mut().zip(in_force.backup.as_ref()) {
-                backup.keep_encryption_of(former);
-            }
-        }
-
+        let mut next = in_force.map_or_else(|| self.clone(), |former| self.keeping(former));
         next.backup.take_if(|backup| !backup.is_enabled());
         next.network_policy.take_if(|policy| policy.enabled == Some(false));
+        next
+    }
+
+    /// This spec with the protections of `in_force` for which it has no section. Its written ends
+    /// stay, so the result means the same wherever it is proposed again.
+    #[must_use]
+    pub fn keeping(&self, in_force: &ClusterSpec) -> ClusterSpec {
+        let mut next = self.clone();
+        next.tls = next.tls.or_else(|| in_force.tls.clone());
+        if let Some((tls, former)) = next.tls.as_mut().zip(in_force.tls.as_ref()) {
+            tls.keep_trust_of(former);
+        }
+        next.network_policy = next.network_policy.or_else(|| in_force.network_policy.clone());
+        next.backup = next.backup.or_else(|| in_force.backup.clone());
+        if let Some((backup, former)) = next.backup.as_mut().zip(in_force.backup.as_ref()) {
+            backup.keep_encryption_of(former);
+        }
         next
     }
 
@@ -64,6 +69,25 @@ impl ClusterSpec {
             "make a key with `age-keygen` and name it as encryption.identityFile (on Kubernetes, \
              encryption.identitySecret), or write encryption: {enabled: false}",
         ))
+    }
+
+    /// The same on one machine and on hosts, where certificates cannot be a default: each host needs
+    /// the CA first. `wanted` is this spec with its defaults.
+    ///
+    /// # Errors
+    ///
+    /// Also if a cluster with the safe defaults would serve other machines, and has no `tls`.
+    pub fn check_with_defaults_on_hosts(&self, wanted: &Wanted) -> CheckResult {
+        if wanted.defaults == Defaults::Safe && self.tls.is_none() && !wanted.is_on_loopback() {
+            return Err(SpecError::at(
+                "spec.tls",
+                "without this, whoever reaches a new cluster could read and delete all its keys",
+                "write tls: {} (for several hosts, run `quorate create-ca` and copy its file to \
+                 each), or choose plain text with tls: {peer: {mode: Disabled}, client: {mode: \
+                 Disabled}}",
+            ));
+        }
+        self.check_with_defaults(wanted.defaults)
     }
 }
 
@@ -142,6 +166,27 @@ mod tests {
         let plain = spec(&backups("a", NO_KEY)).succeeding(Some(&in_force));
         assert!(!plain.backup.as_ref().unwrap().is_encrypted());
         assert_eq!(spec(&backups("a", "")).succeeding(Some(&plain)), plain);
+    }
+
+    #[test]
+    fn a_new_cluster_beyond_loopback_needs_a_choice_about_tls() {
+        let check = |address: &str, more: &str, defaults| {
+            let mut cluster = crate::spec::default_local_cluster("a");
+            cluster.spec = spec(&format!("nodes: [{{name: a, address: '{address}'}}], {more}"));
+            let mut wanted = cluster.resolve(&std::collections::BTreeMap::new()).unwrap();
+            wanted.follow_defaults(defaults);
+            cluster.spec.check_with_defaults_on_hosts(&wanted).is_ok()
+        };
+        let plain = "tls: {peer: {mode: Disabled}, client: {mode: Disabled}}";
+        for address in ["127.0.0.1", "127.9.9.9", "::1", "localhost"] {
+            assert!(check(address, "", Defaults::Safe), "{address}");
+        }
+        for address in ["192.0.2.1", "2001:db8::1", "localhost.example.org"] {
+            assert!(!check(address, "", Defaults::Safe), "{address}");
+            assert!(check(address, "", Defaults::Former), "{address}");
+            assert!(check(address, "tls: {}", Defaults::Safe), "{address}");
+            assert!(check(address, plain, Defaults::Safe), "{address}");
+        }
     }
 
     #[test]

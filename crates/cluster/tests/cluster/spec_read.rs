@@ -262,7 +262,7 @@ fn on_kubernetes_each_node_is_reached_at_its_place_and_patience_is_longer() {
 }
 
 #[test]
-fn a_named_retention_wins_over_compact_when_full() {
+fn a_named_retention_wins_over_compact_when_full_only_with_the_former_defaults() {
     for (retention, expected) in [
         ("1h", CompactWhenFull::Never),
         ("1000", CompactWhenFull::Never),
@@ -274,7 +274,10 @@ fn a_named_retention_wins_over_compact_when_full() {
             serde_yaml::from_str("compactWhenFull: Always").expect("a section");
         let settings = &mut cluster.spec.options.get_or_insert_default().settings;
         settings.insert("auto-compaction-retention".to_owned(), retention.to_owned());
-        let wanted = cluster.resolve(&BTreeMap::new()).expect("resolved");
+        let mut wanted = cluster.resolve(&BTreeMap::new()).expect("resolved");
         assert_eq!(wanted.upkeep.compaction.when_full, expected, "{retention}");
+
+        wanted.follow_defaults(quorate_cluster::Defaults::Safe);
+        assert_eq!(wanted.upkeep.compaction.when_full, CompactWhenFull::Always, "{retention}");
     }
 }

@@ -16,6 +16,7 @@ use crate::{Step, StoreProblem};
 /// What a platform knows of a cluster besides the observation. The default is a cluster on one
 /// machine whose reconciler runs, and about which nothing else is known.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub struct Facts {
     /// Where the cluster runs.
     pub platform: Platform,

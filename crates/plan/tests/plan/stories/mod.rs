@@ -14,6 +14,7 @@ mod order;
 mod outage;
 mod paper;
 mod problems;
+mod protection;
 mod quorum;
 mod rollout;
 mod simulated;
