@@ -37,6 +37,7 @@ class ManagedCluster(Cluster):
             "tls": {},
             "auth": {},
             "options": {"quotaBackendBytes": QUOTA_BYTES},
+            "maintenance": {"compactWhenFull": "Auto"},
             "backup": {"store": {"path": self.path("backups")}},
         }
         cluster = {"apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": {"name": "kube"}}

@@ -1,5 +1,6 @@
 //! Changes of the cluster file: which file counts, and how the cluster follows it.
 
+use std::cell::Cell;
 use std::thread::sleep;
 
 use quorate_testkit::cluster::{SOON, etcdctl};
@@ -145,7 +146,12 @@ fn the_file_can_raise_a_quota_that_is_used_up(engine: Engine) {
         lab.edit(|spec| spec.options = vec!["quotaBackendBytes: 4194304".to_owned()]);
         let ids = lab.found();
         let written = lab.verify(lab.writer());
-        let put = || wire::put(&lab.endpoints(), "ballast", &vec![b'x'; 256 << 10]);
+        // Each value has a key of its own, so that no compaction can make room.
+        let keys = Cell::new(0);
+        let put = || {
+            let key = format!("ballast/{}", keys.replace(keys.get() + 1));
+            wire::put(&lab.endpoints(), &key, &vec![b'x'; 256 << 10])
+        };
         eventually("the quota to be used up", SOON, || {
             let answer = put();
             require(answer.as_ref().is_err_and(|error| error.contains("space exceeded")), answer)

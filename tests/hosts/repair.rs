@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_io::proto::etcdserverpb::MoveLeaderRequest;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, install, install_binary};
-use quorate_testkit::cluster::etcdctl;
 use quorate_testkit::files::change_stored_bytes;
 use quorate_testkit::history::History;
 use quorate_testkit::member::Engine;
@@ -42,7 +41,7 @@ on_both_engines![
     #[ignore = "for `make torture`"]
     nothing_is_removed_while_raft_terms_are_short,
     #[ignore = "for `make torture`"]
-    the_agents_end_the_alarm_of_a_full_quota_after_a_compaction,
+    the_agents_compact_a_full_quota_and_end_its_alarm,
 ];
 
 on_etcd![
@@ -303,14 +302,20 @@ fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member(engine: Engine)
     });
 }
 
-fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction(engine: Engine) {
+fn the_agents_compact_a_full_quota_and_end_its_alarm(engine: Engine) {
     in_lab(engine, |lab| {
         lab.edit(|spec| spec.options.push("quotaBackendBytes: 4194304".to_owned()));
         let (ids, writer, endpoints) = (lab.found(), lab.writer(), lab.endpoints());
         writer.goes_on(10);
         let written = lab.verify(writer);
-        let revision = wire::use_up_quota(&endpoints);
-        etcdctl(3, &endpoints, &["compact", &revision.to_string()]);
+        // Running agents might compact in time.
+        for host in lab.three() {
+            host.stop_agent();
+        }
+        wire::use_up_quota(&endpoints);
+        for host in lab.three() {
+            host.start_agent(&[]);
+        }
         wait_for("writes to be accepted", || wire::put(&endpoints, "ballast", b""));
         assert_eq!(lab.healed(), ids);
         lab.verify_written(&written);

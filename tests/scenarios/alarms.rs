@@ -35,7 +35,7 @@ fn status_refuses_writes_with(cluster: &Cluster, words: &str) {
 fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member(engine: Engine) {
     let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.options.push("quotaBackendBytes: 4194304".to_owned());
-    cluster.write_spec();
+    cluster.declare(&["maintenance: {compactWhenFull: Never}"]);
     cluster.up();
     let (members, endpoints) = (cluster.healed(), cluster.endpoints());
     let writer = cluster.writer();

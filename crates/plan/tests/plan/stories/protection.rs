@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::Defaults;
-use quorate_cluster::spec::default_local_cluster;
+use quorate_cluster::spec::parse_cluster_file;
 use quorate_cluster::tls::{TlsMode, TlsStage};
 use quorate_plan::report::{ClusterHealth, Facts, ProblemKind, Report};
 
@@ -39,13 +39,15 @@ fn a_cluster_that_serves_strangers_is_called_open_until_its_spec_chooses() {
 
 #[test]
 fn a_retention_wins_only_with_the_former_defaults() {
-    let mut cluster = default_local_cluster("paper");
-    cluster.spec = serde_json::from_value(serde_json::json!({
-        "nodes": [{"name": "a", "address": "a"}],
-        "maintenance": {"compactWhenFull": "Always"},
-        "options": {"settings": {"auto-compaction-retention": "1h"}},
-    }))
-    .unwrap();
+    let file = "apiVersion: quorate.dev/v1alpha1
+kind: EtcdCluster
+metadata: {name: paper}
+spec:
+  nodes: [{name: a, address: a.test}]
+  maintenance: {compactWhenFull: Always}
+  options: {settings: {auto-compaction-retention: 1h}}
+";
+    let cluster = parse_cluster_file(file, "cluster.yaml").unwrap();
     let resolved = cluster.resolve(&BTreeMap::new()).unwrap();
     let mut paper = Paper::well(3);
     (paper.wanted.upkeep, paper.wanted.options) = (resolved.upkeep, resolved.options);
