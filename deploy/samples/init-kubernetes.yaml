@@ -29,6 +29,8 @@ spec:
   # A full backup each night and all changes in between, tested each week.
   # backup:
   #   store: {s3: {bucket: my-backups, region: eu-central-1, credentialsSecret: s3}}
+  #   # A Secret with a file of age-keygen. Keep a copy of that file outside of Kubernetes.
+  #   encryption: {identitySecret: backup-key}
 
   # resources:
   #   requests: {cpu: 500m, memory: 1Gi}

@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
+use quorate_io::tls::managed::{
+    Authority, BundleName, Bundles, CertificateError, KEY_FILE, Purpose,
+};
+use quorate_node::home::create_dirs;
 use quorate_reconcile::certificates::unix_time;
 
 use super::{BadInput, Cluster, Result, Unsupported, bail, refuse, tell};
 use crate::local::last_spec;
+use crate::local::secret_file::hide_from_git;
 use crate::local::tls_files::{etcdctl_variables, write_bundle};
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
 
@@ -28,6 +32,10 @@ impl Cluster {
             let fix = "delete it, or choose another directory with --out";
             refuse!("{} exists already; {fix}", path.display());
         }
+        let hidden = create_dirs(dir).and_then(|()| hide_from_git(&dir.join(KEY_FILE)));
+        hidden.map_err(|error| {
+            CertificateError(format!("cannot write to {}: {error}", dir.display()))
+        })?;
         write_bundle(dir, &bundle)?;
         Ok(etcdctl_variables(dir))
     }

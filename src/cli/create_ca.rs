@@ -1,19 +1,17 @@
 //! The command `quorate create-ca`, which writes the CA of a cluster on several hosts.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
-
 use quorate_io::tls::managed::{AUTHORITY_FILE, Authority};
-use quorate_node::home::replace_file;
 use quorate_reconcile::certificates::unix_time;
 
 use super::prelude::*;
 use crate::local::cluster_file::{self, canonical_file_path};
+use crate::local::secret_file::{Existing, write_secret_file};
 use crate::local::tls_files::{read_shared_ca, shared_ca_path};
 
 /// Create the CA for a cluster with `spec.tls` on several hosts
 ///
-/// Writes NAME.ca.pem beside the cluster file. Run this once, and copy both files to every host.
+/// Writes NAME.ca.pem beside the cluster file, and adds it to the .gitignore there. Run this once, and
+/// copy both files to every host.
 /// Each agent issues and renews its own certificates with it. The file has the CA's key, so whoever
 /// reads it can become root or a member. On one machine and on Kubernetes, this is not needed.
 #[derive(clap::Args)]
@@ -42,8 +40,8 @@ pub(crate) fn run(Args { file, replace }: Args) -> Result<()> {
     let former = former.as_ref().map(Authority::read).transpose()?;
     let bundle = Authority::create(former.as_ref(), unix_time())?;
     let text = bundle.0.get(AUTHORITY_FILE).context("the new CA is empty")?;
-    replace_file(&path, text.as_bytes(), |it| it.set_permissions(Permissions::from_mode(0o600)))
-        .with_context(|| format!("cannot write {shown}"))?;
+    let existing = if replace { Existing::Replace } else { Existing::Keep };
+    write_secret_file(&path, text, existing).with_context(|| format!("cannot write {shown}"))?;
     let fingerprint = Authority::read(&bundle)?.fingerprint();
     println!("wrote {shown} (CA {fingerprint:.12}); copy it beside the cluster file of every host");
     Ok(())

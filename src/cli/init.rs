@@ -5,7 +5,7 @@ use std::fs::{OpenOptions, remove_file};
 use std::io::{ErrorKind, Write};
 
 use super::prelude::*;
-use super::{init_care, init_kubeadm};
+use super::{init_care, init_key, init_kubeadm};
 use crate::access::KUBEADM_MANIFEST;
 
 /// Write a first cluster file, with comments
@@ -17,6 +17,7 @@ use crate::access::KUBEADM_MANIFEST;
 /// the file of a standby on the same hosts, and prints the steps that move the cluster to it.
 ///
 /// With --care, the file is for agents that leave a running etcd as it is, and give it backups and upkeep.
+/// A file with backups gets a key, which is added to the .gitignore beside it. An existing key is used.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate init                    cluster.yaml, for `quorate up -f cluster.yaml`
@@ -39,6 +40,8 @@ pub(crate) struct Args {
     manifest: Option<PathBuf>,
     #[command(flatten)]
     care: init_care::CareArgs,
+    #[command(flatten)]
+    key: init_key::KeyArgs,
 }
 
 /// Where a cluster runs.
@@ -62,16 +65,18 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
         (Platform::Kubeadm, manifest) => {
             let manifest = manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref());
             return if args.care.care {
-                init_care::describe(&args.care, Some(manifest), file)
+                init_care::describe(&args.care, &args.key, Some(manifest), &args.file, file)
             } else {
-                init_kubeadm::describe(manifest, file)
+                init_kubeadm::describe(manifest, &args.key, &args.file, file)
             };
         }
         (_, Some(_)) => refuse!("--manifest needs `quorate init kubeadm`"),
         (Platform::Kubernetes, None) if args.care.care => refuse!(
             "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
         ),
-        (_, None) if args.care.care => return init_care::describe(&args.care, None, file),
+        (_, None) if args.care.care => {
+            return init_care::describe(&args.care, &args.key, None, &args.file, file);
+        }
         (Platform::Local, None) => {
             (include_str!("../../deploy/samples/init-local.yaml"), "run it:  quorate up")
         }
@@ -84,6 +89,8 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
             (include_str!("../../deploy/samples/init-kubernetes.yaml"), "create it:  kubectl apply")
         }
     };
+    args.key.refuse_if_given()?;
+
     // The comments of the example contain commands with the default file name.
     Ok((example.replace(DEFAULT_FILE, file), format!("{next} -f {file}")))
 }
@@ -99,11 +106,14 @@ pub(crate) fn run(args: Args) -> Result<()> {
         return Ok(());
     }
     let name = path.display().to_string();
+    // This comes first, so that no key is made for a file that is then refused.
+    let exists =
+        || BadInput(format!("{name} exists and is left as it is; name another file with -f"));
+    ensure!(path.symlink_metadata().is_err(), exists());
+
     let (text, next) = describe(&args, &shell_quote(path))?;
     let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            refuse!("{name} exists and is left as it is; name another file with -f")
-        }
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => bail!(exists()),
         opened => opened.with_context(|| format!("cannot write {name}"))?,
     };
     if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {

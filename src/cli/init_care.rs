@@ -10,6 +10,7 @@ use quorate_cluster::spec::{
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{MemberList, ReadResult};
 
+use super::init_key::{KeyArgs, PlannedKey};
 use super::prelude::*;
 use super::tls_args::TlsArgs;
 use crate::external::{Endpoints, Kubeadm, Observer};
@@ -49,10 +50,13 @@ pub(super) struct CareArgs {
     tls: TlsArgs,
 }
 
-/// Returns the cluster file and the next steps. `file` is the name of the former, quoted for a shell.
+/// Makes the key of the backups, and returns the cluster file and the next steps. That file goes to
+/// `path`, and `file` is its name, quoted for a shell.
 pub(super) fn describe(
     args: &CareArgs,
+    key_args: &KeyArgs,
     manifest: Option<&Path>,
+    path: &Path,
     file: &str,
 ) -> Result<(String, String)> {
     let backup = args.backup.as_deref().map(parse_store).transpose()?;
@@ -88,7 +92,7 @@ pub(super) fn describe(
     };
     let name = if manifest.is_some() { "kubernetes" } else { "etcd" };
     let notes = describe_notes(&external, backup.as_ref(), tells_quota);
-    let cluster = EtcdCluster {
+    let mut cluster = EtcdCluster {
         api_version: API_VERSION.into(),
         kind: KIND.into(),
         metadata: Metadata { name: name.into(), namespace: None },
@@ -99,12 +103,18 @@ pub(super) fn describe(
             ..ClusterSpec::default()
         },
     };
+    let key = key_args.plan(&mut cluster, path)?;
     cluster
         .resolve_external()
         .map_err(|it| BadInput(format!("no valid file follows from these options: {it}")))?;
+
+    let about_key = key.as_ref().map(PlannedKey::make).transpose()?.unwrap_or_default();
+    let option = key.as_ref().map_or("", PlannedKey::install_option);
+    let copies =
+        if key.is_some() { "copies of this file and the key" } else { "a copy of this file" };
     let next = format!(
-        "Nothing else was changed.{notes}\nStart the agent as root, which restarts nothing:\n  quorate install -f {file}\n\
-         Then do the same on the other members' hosts, with a copy of this file. One agent is enough for backups and compaction, \
+        "The cluster was not changed.{notes}{about_key}\nStart the agent as root, which restarts nothing:\n  quorate install -f {file}{option}\n\
+         Then do the same on the other members' hosts, with {copies}. One agent is enough for backups and compaction, \
          but the end of NOSPACE takes a defragmentation of each member."
     );
     Ok((format!("{HEADER}{}", to_yaml_text(&cluster)?), next))
@@ -175,10 +185,6 @@ fn describe_notes(external: &ExternalSpec, store: Option<&StoreSpec>, tells_quot
         (
             store.is_some_and(|it| it.bucket().is_some()),
             "Unless the host has a cloud identity, add credentialsFile to the store, and for another server its endpoint.",
-        ),
-        (
-            store.is_some(),
-            "The backups hold every key in plain text, unless you add spec.backup.encryption.",
         ),
         (
             !tells_quota,

@@ -5,23 +5,39 @@ use std::os::unix::fs::MetadataExt;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
 use quorate_cluster::yaml::to_yaml_text;
 
+use super::init_key::{KeyArgs, PlannedKey};
 use super::prelude::*;
 use crate::hosts::KubeadmMove;
 use crate::local::HOST_HOMES_DIR;
 
-/// Returns the cluster file and the steps. `file` is the name of the former, quoted for a shell.
-pub(super) fn describe(manifest: &Path, file: &str) -> Result<(String, String)> {
+/// Returns the cluster file and the steps. That file goes to `path`, and `file` is its name, quoted for
+/// a shell. Backups that an agent has taken in plain text get a key, because the standby is a new cluster.
+pub(super) fn describe(
+    manifest: &Path,
+    key_args: &KeyArgs,
+    path: &Path,
+    file: &str,
+) -> Result<(String, String)> {
     let mut found = block_on(async { KubeadmMove::read(manifest).await.map_err(BadInput) })?;
     crate::external::install::carry_over(&mut found.cluster.spec);
+    let key = key_args.plan(&mut found.cluster, path)?;
     let spec = ClusterSpec { standby: Some(found.standby.clone()), ..found.cluster.spec.clone() };
     super::adopt::check_cluster_file(&EtcdCluster { spec, ..found.cluster.clone() })?;
     // The standby has one line, so that the last step can delete it and nothing else. JSON is YAML too.
     let standby = serde_json::to_string(&found.standby)?;
     let text = format!("{}  standby: {standby}\n", to_yaml_text(&found.cluster)?);
-    Ok((text, describe_steps(&found, &std::path::absolute(manifest)?, file)))
+
+    let option = key.as_ref().map_or("", PlannedKey::install_option);
+    let mut steps =
+        describe_steps(&found, &std::path::absolute(manifest)?, &format!("{file}{option}"));
+    if let Some(key) = key {
+        steps += &key.make()?;
+        steps += " In step 1, first copy the key to each other node, so that all have the same.";
+    }
+    Ok((text, steps))
 }
 
-fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
+fn describe_steps(found: &KubeadmMove, manifest: &Path, install_arguments: &str) -> String {
     let (port, pki) = (KubeadmMove::CLIENT_PORT, found.issuer.directory());
     let nodes = found.cluster.spec.nodes.as_deref().unwrap_or_default();
     let url = |address: &str| {
@@ -46,7 +62,7 @@ fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
         "Nothing else was changed. {simpler}Save a snapshot, and go on as root. Run no `kubeadm upgrade` or `join` meanwhile.
 {disk}
 1. On each control-plane node, write the file as you did here, and start the standby:
-     quorate install -f {file}
+     quorate install -f {install_arguments}
 
 2. On one node, repeat this until it finds no obstacle:
      quorate promote --check

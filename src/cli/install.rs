@@ -14,7 +14,8 @@ use crate::local::finding::Finding;
 /// For a cluster on several hosts: run it as root on each host, with the same file, in any order.
 /// It copies this program to /usr/local/bin (unless it is /usr/bin/quorate) and the file to
 /// /etc/quorate/cluster.yaml, creates /var/lib/quorate, and enables and starts quorate.service.
-/// On a new host it also creates the user quorate, which the member runs as.
+/// On a new host it also creates the user quorate, which the member runs as. The CA and the key of the
+/// backups are copied from beside the file.
 ///
 /// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
 /// clocks, the CA, the password files, the key and the store of the backups, and looks
@@ -43,6 +44,10 @@ pub(crate) struct Args {
     /// a new host quorate, unless the file adopts a cluster]
     #[arg(long, value_name = "USER")]
     member_user: Option<String>,
+    /// Confirm that a copy of the backups' key is stored away from the hosts. A new key needs this, or
+    /// a second recipient
+    #[arg(long)]
+    backup_key_is_copied: bool,
     /// Make the checks and show what would change, but change nothing
     #[arg(long)]
     check: bool,
@@ -57,12 +62,12 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         refuse!("only root can check and set up a host; use sudo");
     }
-    let (findings, changes, home, agent) = if loaded.spec.spec.external.is_some() {
+    let (mut findings, mut changes, home, agent) = if loaded.spec.spec.external.is_some() {
         if args.engine.is_some() || args.member_user.is_some() {
             refuse!("--engine and --member-user are for members that Quorate runs; leave them out");
         }
         install::check_systemd()?;
-        let findings = block_on(external::install::check_host(&loaded.spec))?;
+        let findings = block_on(external::install::check_host(&loaded.spec, loaded.source()))?;
         let (name, text) = (&loaded.spec.metadata.name, loaded.source().map_or("", |it| it.text));
         let changes = install::plan_changes_for_care(text)?;
         (findings, changes, external::default_home(name), format!("the agent of {name}"))
@@ -77,6 +82,12 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
         (findings, changes, installation.home, agent)
     };
+    if let Some(key) = install::BackupKey::find(&loaded.spec.spec, &args.file) {
+        findings.extend(key.check(&home, args.backup_key_is_copied));
+        // A running agent follows the file at once, so the key has to be there first.
+        changes.splice(..0, key.plan_change()?);
+    }
+
     let findings: Vec<_> =
         findings.into_iter().map(|it| if args.force { it.tolerate() } else { it }).collect();
     for finding in &findings {

@@ -31,6 +31,7 @@ mod given_options;
 mod help;
 mod init;
 mod init_care;
+mod init_key;
 mod init_kubeadm;
 mod inspect;
 mod install;

@@ -23,6 +23,7 @@ use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn,
 use super::agents::{Page, PageServer};
 use super::home::{LastMembers, backup_job_command, is_care_home};
 use super::observer::Purpose;
+use super::succession::Successor;
 use super::{Observation, Observer};
 use crate::local::cluster_file::{self, SpecSource};
 use crate::local::home::{ClusterHome, RecordFile};
@@ -50,14 +51,16 @@ pub(crate) async fn run(
     let signals = StopSignals::new()?;
     let bytes = cluster_file::read_file(file);
     // A file that was broken meanwhile must not end the backups at the next boot.
-    let (spec, file_problem) = match bytes
+    let (Successor { spec, kept_sections }, file_problem) = match bytes
         .as_ref()
         .map_err(|it| BadInput(it.0.clone()).into())
-        .and_then(|it| check_file(home, file, it.clone()))
+        .and_then(|it| check_file(home, file, it.clone(), None))
     {
-        Ok(spec) => (spec, None),
+        Ok(successor) => (successor, None),
         Err(error) if is_care_home(home) => {
-            (last_spec::read_spec(home)?.0, Some(error.to_string()))
+            // Without a copy, only the file can be mended, so its error is the one to show.
+            let Ok((spec, _)) = last_spec::read_spec(home) else { return Err(error) };
+            (Successor { spec, kept_sections: Vec::new() }, Some(error.to_string()))
         }
         Err(error) => return Err(error),
     };
@@ -82,6 +85,7 @@ pub(crate) async fn run(
     let local = LocalExecutor::new(home.clone(), Engine::Embedded);
     let mut agent = Agent {
         spec,
+        kept_sections,
         home,
         local,
         connection: None,
@@ -92,8 +96,14 @@ pub(crate) async fn run(
     Box::pin(run.run(&mut agent, signals)).await
 }
 
-/// The spec in a file, if an agent in this home may follow it.
-fn check_file(home: &ClusterHome, path: &Path, bytes: Vec<u8>) -> Result<EtcdCluster, RunError> {
+/// What comes into force with a file, if an agent in this home may follow it. `in_force` is the spec of a
+/// running agent; without it, the copy in the home counts.
+fn check_file(
+    home: &ClusterHome,
+    path: &Path,
+    bytes: Vec<u8>,
+    in_force: Option<&ClusterSpec>,
+) -> Result<Successor, RunError> {
     let (spec, text) = cluster_file::parse_spec(bytes, path)?;
     let in_file = |error| SpecSource::spec_error(Some(SpecSource { path, text: &text }), error);
     let dir = home.dir().display();
@@ -115,12 +125,19 @@ fn check_file(home: &ClusterHome, path: &Path, bytes: Vec<u8>) -> Result<EtcdClu
         }
         check_same_cluster(&record.name, &record.token, &spec).map_err(in_file)?;
     }
-    Ok(spec)
+
+    let successor = match in_force {
+        Some(in_force) => Successor::of(&spec, Some(in_force)),
+        None => Successor::in_home(&spec, home),
+    };
+    successor.map_err(in_file)
 }
 
 struct Agent {
     /// The spec in force.
     spec: EtcdCluster,
+    /// Its sections that the file lacks.
+    kept_sections: Vec<&'static str>,
     home: ClusterHome,
     /// It only runs the backup job, and remembers what fails.
     local: LocalExecutor,
@@ -174,7 +191,8 @@ impl Platform for Agent {
         path: &Path,
         bytes: Vec<u8>,
     ) -> Result<Option<End>, RunError> {
-        let spec = check_file(&self.home, path, bytes)?;
+        let Successor { spec, kept_sections } =
+            check_file(&self.home, path, bytes, Some(&self.spec.spec))?;
         if spec != self.spec {
             // This is no `BadInput`, so that the same spec is tried again once its files are there.
             let observer =
@@ -190,18 +208,20 @@ impl Platform for Agent {
             }
             self.spec = spec;
         }
+        self.kept_sections = kept_sections;
         Ok(None)
     }
 
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
         self.connect().await.map_err(|it| RunError::Other(it.into()))?;
-        let Agent { spec, home, local, connection, server, statuses } = self;
+        let Agent { spec, kept_sections, home, local, connection, server, statuses } = self;
         let Some(Connection { observer, client, is_refused, .. }) = connection else {
             return Err(RunError::Other("the agent is not connected".into()));
         };
         let (metrics, file_problem) = (run.metrics(), run.file_problem());
         let mut turn = CareTurn {
             spec: &spec.spec,
+            kept_sections,
             home,
             local,
             observer,
@@ -244,6 +264,7 @@ impl Platform for Agent {
 /// One turn of the agent.
 struct CareTurn<'a> {
     spec: &'a ClusterSpec,
+    kept_sections: &'a [&'static str],
     home: &'a ClusterHome,
     local: &'a mut LocalExecutor,
     observer: &'a mut Observer,
@@ -349,6 +370,7 @@ impl Executor for CareTurn<'_> {
         let mut facts = Facts {
             is_paused: self.spec.is_paused(),
             refused_specs: Vec::from_iter(self.file_problem.map(Fault::without_fix)),
+            kept_sections: self.kept_sections.to_vec(),
             of_reconciler: self.local.failures.problems(),
             ..seen.facts.clone()
         };

@@ -8,15 +8,29 @@ use quorate_engine::platform::sockets::{
     check_free, describe_listen_error, find_listening_process,
 };
 
+use super::succession::Successor;
 use super::{Observer, default_home};
 use crate::hosts::install::{self, CLUSTER_FILE};
 use crate::hosts::is_host_home;
+use crate::local::cluster_file::{self, SpecSource};
 use crate::local::finding::Finding;
-use crate::local::{RunError, cluster_file};
+use crate::local::{RunError, last_spec};
 
 /// Checks that the agent would find the cluster that the file means, and could do its work.
-pub(crate) async fn check_host(cluster: &EtcdCluster) -> Result<Vec<Finding>, RunError> {
-    let (home, mut findings) = (default_home(&cluster.metadata.name), Vec::new());
+pub(crate) async fn check_host(
+    file: &EtcdCluster,
+    source: Option<SpecSource<'_>>,
+) -> Result<Vec<Finding>, RunError> {
+    let home = default_home(&file.metadata.name);
+    let Successor { spec: cluster, kept_sections } =
+        &Successor::in_home(file, &home).map_err(|error| SpecSource::spec_error(source, error))?;
+    let kept = kept_sections.iter().map(|section| {
+        Finding::Warning(format!(
+            "{section} is left out, so it stays as it was; put it back, or write enabled: false in it"
+        ))
+    });
+    let mut findings: Vec<_> = kept.collect();
+
     let mut observer = Observer::of_spec(cluster, &home)?;
     let seen = Box::pin(observer.observe()).await;
     let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok().map(|it| it.spec);
@@ -80,8 +94,15 @@ pub(crate) async fn check_host(cluster: &EtcdCluster) -> Result<Vec<Finding>, Ru
 /// Gives a new spec the backups and the upkeep of this host's agent, if that has external members. The
 /// spec's agent takes that one's place, which would otherwise end the backups without a word.
 pub(crate) fn carry_over(spec: &mut ClusterSpec) {
-    let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok();
-    if let Some(former) = installed.map(|it| it.spec.spec).filter(|it| it.external.is_some()) {
+    if let Some(former) = read_installed_spec() {
         (spec.backup, spec.maintenance) = (former.backup, former.maintenance);
     }
+}
+
+/// The spec that this host's agent follows, if that has external members.
+pub(crate) fn read_installed_spec() -> Option<ClusterSpec> {
+    let file = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
+    file.spec.external.as_ref()?;
+    let in_force = last_spec::read_spec(&default_home(&file.metadata.name)).ok();
+    Some(file.spec.succeeding(in_force.as_ref().map(|(saved, _)| &saved.spec)))
 }

@@ -16,6 +16,7 @@ pub(crate) mod install;
 mod observer;
 mod roster;
 mod samples;
+mod succession;
 
 pub(crate) use endpoints::{Endpoints, KUBEADM_MANIFEST, Kubeadm};
 pub(crate) use home::{backup_job_command, default_home, is_care_home};

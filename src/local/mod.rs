@@ -27,6 +27,7 @@ mod restore;
 mod rollout;
 pub(crate) mod run;
 mod run_error;
+pub(crate) mod secret_file;
 pub(crate) mod shared_files;
 pub mod status_files;
 pub(crate) mod step_log;

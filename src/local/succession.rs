@@ -75,7 +75,10 @@ impl ClusterHome {
 
     /// The copy of the spec in force. If that is lost, the file has to say what becomes of each
     /// protection of which the home has a trace.
-    fn read_spec_in_force(&self, file: &ClusterSpec) -> Result<Option<ClusterSpec>, SpecError> {
+    pub(crate) fn read_spec_in_force(
+        &self,
+        file: &ClusterSpec,
+    ) -> Result<Option<ClusterSpec>, SpecError> {
         if let Ok((saved, _)) = last_spec::read_spec(self) {
             return Ok(Some(saved.spec));
         }

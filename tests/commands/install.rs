@@ -152,15 +152,41 @@ fn an_agent_of_external_members_is_installed_and_hands_its_backups_to_an_adoptio
                --listen-client-urls $url:2379 --advertise-client-urls $url:2379 >etcd.log 2>&1 &
              echo $! >etcd.pid
              etcdctl --endpoints $url:2379 --command-timeout 60s put key value
-             ./quorate init --care --endpoints $url:2379 --backup /var/lib/backups -f care.yaml",
+             ./quorate init --care --endpoints $url:2379 --backup /var/lib/backups -f care.yaml
+             cp etcd.backup.key first.key
+             ./quorate init --care --endpoints $url:2379 --backup s3://bucket -f bucket.yaml",
             0,
         );
+        assert_eq!(run("cmp etcd.backup.key first.key; stat -c %a etcd.backup.key", 0), "600\n");
+        assert_eq!(run("cat .gitignore", 0), "/etcd.backup.key*\n");
+        let plain = "sed -i '/encryption:/d; /identityFile:/d' bucket.yaml";
+        let printed = run_without_change(&format!("{plain}; ./quorate install -f bucket.yaml"), 2);
+        assert_has(&printed, &["or write encryption: {enabled: false}"]);
         let other = "sed 's/clusterId: .*/clusterId: c1/' care.yaml >other.yaml";
         let printed = run_without_change(&format!("{other}; ./quorate install -f other.yaml"), 2);
         assert_has(&printed, &["spec.external.clusterId: the endpoints belong to"]);
-        assert_has(&run("./quorate install -f care.yaml", 0), &["the agent of etcd runs"]);
+        let install = "./quorate install -f care.yaml";
+        assert_has(&run_without_change(install, 2), &["would be lost with this host"]);
+        assert_has(
+            &run(&format!("{install} --backup-key-is-copied"), 0),
+            &["the agent of etcd runs"],
+        );
+        let installed_key = "/etc/quorate/etcd.backup.key";
+        assert_eq!(
+            run(&format!("cmp first.key {installed_key}; stat -c %a {installed_key}"), 0),
+            "600\n"
+        );
         run("timeout 60 sh -c 'until ./quorate backup get key; do sleep 0.2; done'", 0);
         assert_has(&run("./quorate install", 0), &["the agent of etcd runs"]);
+
+        // An older file comes back, which has no backups.
+        let older = "sed '/^  backup:/,/identityFile:/d' care.yaml >older.yaml";
+        let printed = run(&format!("{older}; ./quorate install -f older.yaml"), 0);
+        assert_has(&printed, &["spec.backup is left out, so it stays as it was"]);
+        run("etcdctl --endpoints 192.0.2.1:2379 put later value", 0);
+        run("timeout 60 sh -c 'until ./quorate backup get later; do sleep 0.2; done'", 0);
+        run("timeout 60 sh -c 'until ./quorate status | grep spec.backup; do sleep 0.2; done'", 0);
+        assert_eq!(run("find /var/lib/backups -name '*.zst'", 0), "");
 
         assert_has(&run("./quorate adopt --pid $(cat etcd.pid)", 0), &["path: /var/lib/backups"]);
         assert_has(&run(&format!("{INSTALL} --check"), 2), &["copy spec.backup from"]);
@@ -272,7 +298,16 @@ fn missing_passwords_and_keys_are_errors_and_a_missing_store_is_a_warning() {
         let findings =
             ["error: spec.auth", "error: spec.backup.encryption", "warning: spec.backup.store"];
         assert_has(&run_without_change(INSTALL, 2), &findings);
-        run("mkdir store; echo secret >password; sed -i 's/, encryption.*/}/' cluster.yaml", 0);
+        run("mkdir store; echo secret >password", 0);
+        let [own, other] = [(); 2].map(|()| quorate_backup::Keys::generate_identity_file(&[]));
+        fs::write("/run/key", &own).unwrap();
+        for (identity, code) in [(own, 2), (other, 0)] {
+            let public = identity.split_whitespace().nth(3).unwrap();
+            let edit = format!("s/identityFile:/recipients: [{public}], &/");
+            let printed = run_without_change(&(install_edited(&edit) + " --check"), code);
+            assert_eq!(printed.contains("would be lost with this host"), code == 2, "{printed}");
+        }
+        run("sed -i 's/, encryption.*/}/' cluster.yaml", 0);
         let printed = run_without_change(&format!("{INSTALL} --check"), 0);
         assert!(!printed.contains("spec."), "{printed}");
     });

@@ -168,7 +168,9 @@ fn agents_end_a_full_quota_and_keep_backups_across_a_restore_without_a_restart()
     let (file, data) = (file.to_str().unwrap(), data.to_str().unwrap());
     let endpoint = etcds.members[0].client.as_str();
     let init = ["init", "--care", "--endpoints", endpoint, "--backup", backups, "--data-dir", data];
-    Ran::of(quorate_binary(), &[&init[..], &["-f", file]].concat()).ok();
+    let key = etcds.path(0, "backup.key");
+    let files = ["-f", file, "--backup-key", key.to_str().unwrap()];
+    Ran::of(quorate_binary(), &[&init[..], &files].concat()).ok();
     let text = fs::read_to_string(file).unwrap();
     // Real hosts have their data at the same path.
     let write_files = |text: &str| {

@@ -35,7 +35,7 @@ const DROP_IN_HEADER: &str = "# Written by `quorate install`.\n[Service]\n";
 
 const EXECUTABLE_MODE: u32 = 0o755;
 const TEXT_MODE: u32 = 0o644;
-const SECRET_MODE: u32 = 0o600;
+pub(super) const SECRET_MODE: u32 = 0o600;
 
 /// One change of the host.
 pub(crate) enum Change {

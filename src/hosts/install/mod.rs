@@ -4,6 +4,7 @@
 //! All checks come before the first change. Each change is atomic and is left out if it was made
 //! before, so an interrupted installation is completed by running the command again.
 
+mod backup_key;
 mod certificates;
 mod disk;
 mod files;
@@ -22,6 +23,7 @@ use quorate_cluster::spec::{ClusterSpec, KubeadmIssuerSpec, SpecError};
 use quorate_cluster::{NodeName, Wanted};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
+pub(crate) use self::backup_key::BackupKey;
 pub(crate) use self::files::{CLUSTER_FILE, plan_changes, plan_changes_for_care};
 use self::member_user::MemberUser;
 pub(crate) use self::secrets::check as check_secrets;

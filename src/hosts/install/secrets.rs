@@ -1,9 +1,8 @@
-//! Checks the password files, and the key and the store of the backups. A host that lacks them works
+//! Checks the password files, and the store of the backups. A host that lacks them works
 //! until the day on which it has to take over from another.
 
 use std::time::Duration;
 
-use quorate_backup::Keys;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::render::caller::{Caller, Naming};
 use quorate_cluster::spec::{BackupSpec, ClusterSpec};
@@ -19,12 +18,10 @@ pub(crate) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
     let passwords = spec.auth.iter().flat_map(find_password_problems);
     let mut findings: Vec<_> =
         passwords.map(|it| Finding::Error(format!("spec.auth: {it}"))).collect();
-    let Some(backup) = &spec.backup else { return findings };
-    if let Some(file) = backup.identity().file
-        && let Err(why) = Keys::check_identity_file(file.as_ref(), Naming::Hosts)
-    {
-        findings.push(Finding::Error(format!("spec.backup.encryption: {why}")));
-    }
+    let Some(backup) = spec.succeeding(None).backup else { return findings };
+
+    // A listing needs no key, and that may not be installed yet.
+    let backup = &BackupSpec { encryption: None, ..backup };
     // A store that is down must not keep a host from being repaired.
     findings.extend(
         find_store_problem(backup)

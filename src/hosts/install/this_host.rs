@@ -103,15 +103,16 @@ pub(super) async fn check_engine_upgrade(installation: &Installation) -> Option<
 
 /// Compares the cluster file with the one that it replaces. An invalid one may always be replaced.
 fn check_installed_file(installation: &Installation) -> Option<Finding> {
-    let old = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
-    if old.spec.external.is_some() {
-        return (old.spec.backup.is_some() && !installation.has_backups).then(|| {
+    if let Some(cared_for) = crate::external::install::read_installed_spec() {
+        return (cared_for.backup.is_some() && !installation.has_backups).then(|| {
             Finding::Error(format!(
                 "this agent takes the place of one that takes backups, and its file has none; copy \
                  spec.backup from {CLUSTER_FILE}"
             ))
         });
     }
+
+    let old = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
     let (name, token) = (&old.metadata.name, old.token());
     if *name != installation.wanted.name || token != installation.wanted.token {
         return Some(Finding::Error(format!(

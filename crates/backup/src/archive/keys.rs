@@ -5,6 +5,7 @@ use std::io::{BufRead, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use age::secrecy::ExposeSecret;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use quorate_cluster::render::caller::Naming;
@@ -68,6 +69,21 @@ impl Keys {
     /// As [`Keys::load`].
     pub fn check_identity_file(path: &Path, naming: Naming) -> Result<()> {
         Keys::default().read_identities(IDENTITY.name_in(naming), path).map(drop)
+    }
+
+    /// The text of an identity file with a new key, as `age-keygen` writes it. The key is of the kind
+    /// of these `recipients`, because age encrypts to post-quantum keys only among themselves.
+    #[allow(deprecated, reason = "X25519 is the only kind of key that age reads before 1.3")]
+    pub fn generate_identity_file(recipients: &[String]) -> String {
+        let is_post_quantum = recipients.iter().any(|text| text.parse::<pq::Recipient>().is_ok());
+        let (public, secret) = if is_post_quantum {
+            let identity = pq::Identity::generate();
+            (identity.to_public().to_string(), identity.to_string())
+        } else {
+            let identity = x25519::Identity::generate();
+            (identity.to_public().to_string(), identity.to_string())
+        };
+        format!("# public key: {public}\n{}\n", secret.expose_secret())
     }
 
     /// The keys that the identity file has now.

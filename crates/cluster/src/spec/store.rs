@@ -93,6 +93,16 @@ impl StoreSpec {
         all.into_iter().find_map(|(field, scheme, it)| Some((field, scheme, it.as_ref()?)))
     }
 
+    /// Whether both are in one bucket, whatever their prefixes and credentials.
+    pub fn is_same_bucket(&self, other: &StoreSpec) -> bool {
+        self.bucket().zip(other.bucket()).is_some_and(
+            |((service, _, own), (other_service, _, other))| {
+                (service, &own.bucket, &own.endpoint, &own.account)
+                    == (other_service, &other.bucket, &other.endpoint, &other.account)
+            },
+        )
+    }
+
     /// Whether no store is named, as in a section that only ends the backups.
     pub(super) fn is_empty(&self) -> bool {
         *self == StoreSpec::default()
