@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 b7ada43afe9e52ce7d00438202a54abe1ce6c31b1cbdc4f8c7321ebbea4bb7e0
-# content: sha256 9c352459b09ca980f459aad126bd334e0744f7b44b4f7ed859eb026027b681d0
+# inputs: sha256 733f9e6a3c189ff8265898a94ea77086316ea454756df60b9b1e0dccb7db4c53
+# content: sha256 afcaf148d9c53e5965787a6b2170a421300139c7520c2ca3a7533f33aba0e7a5
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -978,7 +978,7 @@ spec:
                     - message: write a size from 1 to 2147483647 bytes, with or without a unit
                       rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('1')) >= 0 && quantity(self).compareTo(quantity('2147483647')) <= 0
                   quotaBackendBytes:
-                    description: The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, or if it is not given, the engine's default applies.
+                    description: 'The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, it is the engine''s default of 2Gi. Default: the same, but on Kubernetes no more than the volumes hold, which is 200Mi for 1Gi, unless the cluster is from before 0.5.'
                     maxLength: 24
                     maximum: 9007199254740991
                     minimum: 0
@@ -1228,7 +1228,7 @@ spec:
                 - message: an even number adds a way to lose quorum and tolerates no more failures; write 1, 3, 5, 7 or 9
                   rule: self % 2 == 1
               resources:
-                description: 'The resource requests and limits of each member''s container. Default: none. Kubernetes only.'
+                description: 'The resource requests and limits of each member''s container. Default: requests of 100m of CPU and 256Mi of memory, each unless it has a limit; none for a cluster from before 0.5. Kubernetes only.'
                 properties:
                   limits:
                     additionalProperties:
@@ -1807,7 +1807,7 @@ spec:
               rule: has(self.nodes) != has(self.replicas)
             - fieldPath: .auth
               message: 'authentication needs client certificates, because Quorate logs in with one; write tls: {}'
-              rule: '!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || has(self.tls) && (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != ''Disabled'') && (!has(self.tls.client.certificates) || self.tls.client.certificates != ''None''))'
+              rule: '!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || !has(self.tls) || (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != ''Disabled'') && (!has(self.tls.client.certificates) || self.tls.client.certificates != ''None''))'
             - fieldPath: .image
               message: 'the engine Etcd runs out of an image: name one under image'
               rule: '!(has(self.engine) && self.engine == ''Etcd'') || has(self.image)'
@@ -2215,7 +2215,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               rollout:
-                description: The image and the settings with which a canary has last passed, and the last change if it has failed.
+                description: The image and the settings with which a canary has last passed, the last change if it has failed, and under `spec` the spec in force.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               selector:

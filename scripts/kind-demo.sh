@@ -45,16 +45,14 @@ YAML
     kubectl --context "$context" wait --for=condition=Ready "etcdcluster/$sample" --timeout=5m
     kubectl --context "$context" get etcdclusters,pods
     advice_on_exit=
+    plugin="${CARGO_TARGET_DIR:-target}/debug/quorate kubectl --context $context"
     cat <<TEXT
 
-Three members are running in the kind cluster $cluster. To put a key, forward their port:
+Three members are running in the kind cluster $cluster. They require a certificate, with which
+the plugin runs your etcdctl:
 
-    kubectl --context $context port-forward service/$sample-client 23790:2379
-
-Then, in another terminal:
-
-    etcdctl --endpoints 127.0.0.1:23790 put greeting hello
-    etcdctl --endpoints 127.0.0.1:23790 get greeting
+    $plugin etcdctl $sample -- put greeting hello
+    $plugin etcdctl $sample -- get greeting
 
 To delete it all:
 

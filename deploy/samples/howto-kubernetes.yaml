@@ -4,7 +4,8 @@
 #   kubectl apply -f deploy/samples/howto-kubernetes.yaml
 #   kubectl get etcdclusters -w
 #
-# Clients in the cluster reach it at http://hilinux-etcd-cluster-client:2379, a Service.
+# Clients mount the Secret hilinux-etcd-cluster-client, which has their certificate, and connect to
+# https://hilinux-etcd-cluster-client:2379.
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:

@@ -3,7 +3,10 @@
 #   kubectl apply -f cluster.yaml
 #   kubectl get etcdclusters -w
 #
-# Clients in the same namespace reach it at http://my-cluster-client:2379.
+# Clients mount the Secret my-cluster-client, which has their certificate, and connect to
+# https://my-cluster-client:2379. To try it:
+#
+#   kubectl quorate etcdctl my-cluster -- put greeting hello
 #
 # What is commented out shows an example; `kubectl explain etcdcluster.spec` lists every field.
 apiVersion: quorate.dev/v1alpha1
@@ -23,8 +26,8 @@ spec:
       # Take 2.5 times the store and 512Mi more. It may grow later, if the class can; never shrink.
       size: 10Gi
 
-  # Clients need a certificate, which is in the Secret my-cluster-client, and connect with https.
-  # tls: {}
+  # This also serves clients in plain text, and so gives every pod full access.
+  # tls: {client: {mode: Preferred}}
 
   # A full backup each night and all changes in between, tested each week.
   # backup:

@@ -1,4 +1,4 @@
-# A cluster for production that requires TLS, has users, and is backed up. production.yaml explains
+# A cluster for production that has users and is backed up. production.yaml explains
 # the sizes and the placement.
 #
 #   kubectl create secret generic s3 --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...

@@ -36,7 +36,7 @@ spec:
     # Writes stop past this size until something is compacted and deleted.
     quotaBackendBytes: 4Gi
     settings:
-      # Old revisions go after an hour. Without it the store grows until its quota.
+      # Old revisions go after an hour. Without it they stay until the quota is nearly full.
       auto-compaction-mode: periodic
       auto-compaction-retention: 1h
 

@@ -6,31 +6,21 @@
 //! (safety 22).
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use quorate_cluster::rollout::Setup;
-use quorate_cluster::spec::{ClusterSpec, Engine, SpecError};
-use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus, with_scheme};
+use quorate_cluster::spec::{ClusterSpec, SpecError};
+use quorate_cluster::tls::{TlsStage, TlsStatus, with_scheme};
 use quorate_cluster::{MemberId, NodeName, Timestamp, Wanted, WantedNode, founding_member_id};
+use serde_json::json;
 
 use crate::operator::objects::build::ObjectBuilder;
 use crate::operator::objects::naming::{ObjectNames, TLS_DIR};
-use crate::operator::resource::{ClusterObject, null_fields, passed_on};
+use crate::operator::resource::ClusterObject;
+use crate::operator::resource::spec_in_force::SpecChoice;
 use crate::operator::status::{ClusterStatus, NodePlace};
 
 /// After this time a status that was pruned is written again, because the CRD may have been upgraded.
 const PRUNED_STATUS_RETRY_MS: u64 = 10 * 60 * 1000;
-
-/// The result of the last check of the spec (safety 21).
-#[derive(Default)]
-struct SpecCheck {
-    /// The last valid spec. It applies while the present one is invalid.
-    last_valid: Option<ClusterSpec>,
-    /// Why the present spec is invalid.
-    error: Option<SpecError>,
-    /// Whether the resource, as it is held here, has the last valid spec in place of its own.
-    is_replaced: bool,
-}
 
 /// The resource of one cluster, with all that decides which objects it should have.
 pub(crate) struct Cluster {
@@ -39,10 +29,10 @@ pub(crate) struct Cluster {
     pub(crate) node_image: String,
     /// The DNS domain of this Kubernetes, such as `cluster.local`.
     pub(crate) dns_domain: String,
-    /// The resource as it was last read or written. While its spec is invalid, it has the last
-    /// valid one instead.
+    /// The resource as it was last read or written, but with the spec to follow in place of its own.
     pub(crate) object: ClusterObject,
-    spec_check: SpecCheck,
+    /// How that spec was chosen.
+    pub(crate) spec_choice: SpecChoice,
     /// When the status was last written, if the CRD of an earlier release has dropped its details.
     /// `object` then keeps them, or every check would find a status to write, and no problem would get
     /// an Event.
@@ -58,7 +48,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(object: ClusterObject, node_image: &str, cluster_domain: &str) -> Cluster {
+    pub(crate) fn new(
+        mut object: ClusterObject,
+        node_image: &str,
+        cluster_domain: &str,
+    ) -> Cluster {
         let of = |name: &Option<String>| name.clone().unwrap_or_default();
         let names = ObjectNames {
             cluster: of(&object.metadata.name),
@@ -68,8 +62,8 @@ impl Cluster {
             names,
             node_image: node_image.to_owned(),
             dns_domain: cluster_domain.to_owned(),
+            spec_choice: object.choose_spec(),
             object,
-            spec_check: SpecCheck::default(),
             pruned_at: None,
             fallback: None,
             draft_places: BTreeMap::new(),
@@ -77,18 +71,31 @@ impl Cluster {
         }
     }
 
-    /// Sets the resource as it was just read. Its spec has not been checked yet.
-    pub(crate) fn set_read_object(&mut self, object: ClusterObject) {
-        self.replace_object(object);
-        self.spec_check.is_replaced = false;
-    }
-
-    fn replace_object(&mut self, mut object: ClusterObject) {
+    /// Sets the resource as the API server has returned it, and chooses the spec to follow.
+    pub(crate) fn set_object(&mut self, mut object: ClusterObject) {
         if self.pruned_at.is_some() && is_pruned_form(object.status.as_ref(), self.status()) {
             object.status = self.object.status.take();
         }
         object.metadata.managed_fields = None;
+        self.spec_choice = object.choose_spec();
         self.object = object;
+    }
+
+    /// Chooses the spec to follow as if the resource had this status already.
+    pub(crate) fn choose_spec_for(&mut self, status: ClusterStatus) {
+        let spec = self.spec_choice.written.clone();
+        let mut object = ClusterObject { spec, status: Some(status), ..self.object.clone() };
+        self.spec_choice = object.choose_spec();
+        self.object.spec = object.spec;
+    }
+
+    /// Adds the spec in force to a status that is about to be written. Each step is written before it
+    /// is taken, and so is the spec that it follows.
+    pub(crate) fn with_spec_record(&self, mut status: ClusterStatus) -> ClusterStatus {
+        if let Some(spec) = &self.spec_choice.in_force {
+            status.set_recorded_spec(Some(json!(spec).to_string()));
+        }
+        status
     }
 
     /// Whether writing this status would change nothing.
@@ -120,51 +127,16 @@ impl Cluster {
 
     /// Why the present spec is invalid; `None` if it is valid.
     pub(crate) fn spec_error(&self) -> Option<&SpecError> {
-        self.spec_check.error.as_ref()
+        self.spec_choice.error.as_ref()
     }
 
-    /// Chooses the spec to follow: the present one, or the last valid one if the present one is
-    /// invalid (safety 21). `paused` is taken from an invalid spec too, because a pause only stops
-    /// changes.
-    pub(crate) fn choose_spec(&mut self) -> Result<(), SpecError> {
-        if self.spec_check.is_replaced {
-            // The resource was not read again, so its own spec is still invalid.
-            return Ok(());
-        }
-        let checked = self.object.to_cluster_file().check_on_kubernetes();
-        let in_force = self.spec_check.last_valid.as_ref();
-        let checked = checked.and_then(|()| null_fields::check(&self.object, in_force));
-        match (
-            checked.and_then(|()| passed_on::check(&self.object.spec)),
-            &mut self.spec_check.last_valid,
-        ) {
-            (Ok(()), spec_in_force) => {
-                *spec_in_force = Some(self.object.spec.clone());
-                self.spec_check.error = None;
-            }
-            (Err(error), Some(spec_in_force)) => {
-                spec_in_force.paused = self.object.spec.paused;
-                self.object.spec = spec_in_force.clone();
-                self.spec_check.error = Some(error);
-                self.spec_check.is_replaced = true;
-            }
-            (Err(error), None) => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// Sets the resource as the API server returned it after a write. An invalid spec in it is
-    /// again replaced by the last valid one.
-    pub(crate) fn set_object(&mut self, object: ClusterObject) {
-        self.replace_object(object);
-        if let (Some(spec), true) = (&self.spec_check.last_valid, self.spec_check.error.is_some()) {
-            self.object.spec = spec.clone();
-        }
+    /// Whether no valid spec is known, so that nothing may be changed.
+    pub(crate) fn is_only_observed(&self) -> bool {
+        self.spec_choice.in_force.is_none()
     }
 
     pub(crate) fn status(&self) -> &ClusterStatus {
-        static EMPTY: LazyLock<ClusterStatus> = LazyLock::new(ClusterStatus::default);
-        self.object.status.as_ref().unwrap_or(&EMPTY)
+        self.object.status_or_empty()
     }
 
     pub(crate) fn builder(&self) -> ObjectBuilder<'_> {
@@ -202,7 +174,7 @@ impl Cluster {
         let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
         wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
         wanted.is_restored |= self.status().is_recovering();
-        wanted.standby.tls_goal = self.tls_goal();
+        wanted.follow_defaults(self.status().defaults());
         wanted.follow_standby_record(self.object.standby_record());
         Ok(wanted.with_fallback(self.fallback.as_ref().map(|it| &it.setup)).into_owned())
     }
@@ -248,25 +220,9 @@ impl Cluster {
         self.tls_status.as_ref().map(|it| it.stage.clone()).unwrap_or_default()
     }
 
-    /// The stage that the spec asks for. Without `spec.tls`, a cluster that was founded in plain text
-    /// stays so. A new one gets as much TLS as its clients do not notice, unless it names an image of
-    /// its own, which may be that of a release without TLS.
+    /// The stage that the spec asks for, or that the cluster has by default.
     pub(crate) fn tls_goal(&self) -> TlsStage {
-        let spec = &self.object.spec;
-        let has_default = self.was_founded_with_tls().unwrap_or_else(|| {
-            spec.engine() == Engine::Etcd
-                || spec.image.as_ref().is_none_or(|it| *it == self.node_image)
-        });
-        let default = || TlsStage::new(TlsMode::Required, TlsMode::Preferred, true);
-        spec.tls_goal().or_else(|| has_default.then(default)).unwrap_or_default()
-    }
-
-    /// A cluster that is being recovered has the answer of the former one.
-    pub(crate) fn was_founded_with_tls(&self) -> Option<bool> {
-        let Some(founding) = &self.status().founding else {
-            return self.status().recovery.as_ref()?.founded_with_tls;
-        };
-        Some(founding.nodes.values().any(|it| it.starts_with("https://")))
+        self.object.spec.tls_goal().unwrap_or_default()
     }
 }
 
@@ -326,13 +282,13 @@ mod tests {
     #[test]
     fn a_status_that_an_earlier_crd_prunes_stays_whole_and_is_seldom_written_again() {
         let (mut cluster, sent, stored) = after_pruned_write();
-        cluster.set_read_object(stored.clone());
+        cluster.set_object(stored.clone());
         assert!(cluster.has_status(&sent, NOW));
         let later = Timestamp(NOW.0 + PRUNED_STATUS_RETRY_MS);
         assert!(!cluster.has_status(&sent, later));
         let whole = ClusterObject { status: Some(sent.clone()), ..stored.clone() };
         assert!(!cluster.set_written_object(whole, sent.clone(), later));
-        cluster.set_read_object(stored);
+        cluster.set_object(stored);
         assert!(!cluster.has_status(&sent, later), "somebody else has removed the details");
     }
 

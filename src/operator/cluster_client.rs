@@ -103,7 +103,7 @@ pub struct MemberPod {
     pub is_ready: bool,
 }
 
-/// Reads the clusters of one namespace and writes requests on them.
+/// Reads the clusters of one namespace, each with its spec in force, and writes requests on them.
 #[derive(Clone)]
 pub struct ClusterClient {
     kube: Client,
@@ -148,7 +148,8 @@ impl ClusterClient {
     /// The API server refuses, or does not answer.
     pub async fn list(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
         let listed = self.clusters().list(&ListParams::default()).await;
-        Ok(listed.map_err(api_error("list the clusters"))?.items)
+        let clusters = listed.map_err(api_error("list the clusters"))?;
+        Ok(clusters.into_iter().map(ClusterObject::with_spec_in_force).collect())
     }
 
     /// A client for another namespace.
@@ -164,7 +165,8 @@ impl ClusterClient {
     /// The API server refuses, or does not answer.
     pub async fn list_everywhere(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
         let listed = Api::all(self.kube.clone()).list(&ListParams::default().match_any()).await;
-        Ok(listed.map_err(api_error("list the clusters"))?.items)
+        let clusters = listed.map_err(api_error("list the clusters"))?;
+        Ok(clusters.into_iter().map(ClusterObject::with_spec_in_force).collect())
     }
 
     /// The names of all namespaces.
@@ -251,7 +253,8 @@ impl ClusterClient {
     ///
     /// The API server refuses, or does not answer.
     pub async fn get(&self, name: &str) -> Result<Option<ClusterObject>, ClusterClientError> {
-        self.clusters().get_opt(name).await.map_err(api_error("read the cluster"))
+        let cluster = self.clusters().get_opt(name).await.map_err(api_error("read the cluster"))?;
+        Ok(cluster.map(ClusterObject::with_spec_in_force))
     }
 
     /// Asks the operator to replace the member of `node`.

@@ -54,10 +54,11 @@ impl Paper {
     pub(crate) fn new(size: u64) -> Paper {
         let founding =
             json!({"id": "f1", "token": "c", "nodes": {}, "started": [], "cluster": "c1"});
+        let plain_text = json!({"peer": {"mode": "Disabled"}, "client": {"mode": "Disabled"}});
         let object = json!({
             "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster",
             "metadata": {"name": "c", "namespace": "db", "generation": 1},
-            "spec": {"replicas": size}, "status": {"founding": founding},
+            "spec": {"replicas": size, "tls": plain_text}, "status": {"founding": founding},
         });
         let cluster = Cluster::new(from_value(object).unwrap(), "image", "cluster.local");
         let list = MemberList { cluster: CLUSTER, members: Vec::new(), leader: Some(MemberId(1)) };

@@ -92,7 +92,7 @@ async fn found_under_rules(it: &Scenario, mut spec: Value, container: &str) {
     let range = json!({
         "metadata": {"name": "limits", "namespace": it.namespace},
         "spec": {"limits": [
-            {"type": "Container", "max": {"memory": "512Mi"}, "default": {"memory": "384Mi"}},
+            {"type": "Container", "max": {"memory": "512Mi"}, "default": {"memory": "192Mi"}},
             {"type": "PersistentVolumeClaim", "max": {"storage": "2Gi"}},
         ]},
     });
@@ -119,7 +119,9 @@ async fn found_under_rules(it: &Scenario, mut spec: Value, container: &str) {
     assert_eq!(it.volumes().await.len(), 3, "the refusals have left no volume behind");
     for spec in it.pods().await.into_iter().filter_map(|pod| pod.spec) {
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-            assert_eq!(json!(container.resources)["limits"]["memory"], "384Mi");
+            assert_eq!(json!(container.resources)["limits"]["memory"], "192Mi");
+            // The default request is above that limit, and gives way.
+            assert_eq!(json!(container.resources)["requests"]["memory"], "192Mi");
         }
     }
 }

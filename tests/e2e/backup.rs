@@ -4,13 +4,14 @@ use age::secrecy::ExposeSecret;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use quorate::operator::status::MemberStatus;
+use quorate_cluster::Defaults;
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
 use quorate_io::tls::managed::Purpose;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::bed::{upstream_image, variable};
+use super::bed::variable;
 use super::exec::{run_in, try_run_in};
 use super::machines::all_machines;
 use super::operator;
@@ -135,10 +136,10 @@ async fn metrics_are_good(it: &Scenario) {
     .await;
 }
 
-/// Removes `spec.backup`, and waits until the job has stored its last changes and its pod is gone.
+/// Ends the backups, and waits until the job has stored its last changes and its pod is gone.
 async fn end_backups(it: &Scenario) {
     let pod = it.status().await.backup.and_then(|it| it.pod).expect("the pod of the job");
-    it.patch(json!({"backup": null})).await;
+    it.patch(json!({"backup": {"enabled": false}})).await;
     until("the job to end", seconds(60), async || match it.status().await.backup {
         None => Ok(()),
         other => Err(format!("{other:?}")),
@@ -170,7 +171,7 @@ async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
 
 /// The revision of the member in this pod.
 pub(crate) async fn revision_of(it: &Scenario, pod: &str) -> u64 {
-    let metrics = it.bed.ask(&it.namespace, pod, 2379, "metrics").await.expect("its metrics");
+    let metrics = it.ask_member(pod, "metrics").await.expect("its metrics");
     let value =
         metrics.lines().find_map(|it| it.strip_prefix("etcd_debugging_mvcc_current_revision "));
     // etcd prints large values with an exponent.
@@ -294,11 +295,8 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         let pod = pods.get(&second.pod.expect("a pod")).await.expect("the pod of the job");
         assert_eq!(pod.data["spec"]["containers"][0]["resources"]["limits"]["memory"], "200Mi");
 
-        // A new cluster with this image would get no TLS by default, but a recovered one keeps it.
-        if upstream_image().is_none() {
-            it.patch(json!({"image": it.bed.next})).await;
-            it.settles(3, seconds(120)).await;
-        }
+        let defaults = async || Defaults::of(it.status().await.founding.expect("founded").id);
+        assert_eq!(defaults().await, Defaults::Safe);
         let stage = it.status().await.tls.expect("TLS by default").stage;
 
         let (leader, mut others) = (it.leader().await, it.status().await.members);
@@ -307,6 +305,7 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         lose(it, &others).await;
         assert_eq!(recover(it, &["--from", &leader]).await, 0);
         assert_eq!(it.status().await.tls.map(|it| it.stage), Some(stage));
+        assert_eq!(defaults().await, Defaults::Safe);
         let kept = it.volumes().await.into_iter().find(|volume| volume.name_any() == kept);
         assert!(
             kept.expect("the former volume")

@@ -29,7 +29,9 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(1200);
 
 /// Makes a cluster with 1 GiB, and returns the pod of its leader.
 async fn make_large_cluster(it: &Scenario, options: &Value) -> Pod {
-    it.make(json!({"replicas": 3, "options": options})).await;
+    // The benchmark in the member's pod has no certificate.
+    let tls = json!({"client": {"mode": "Preferred"}});
+    it.make(json!({"replicas": 3, "options": options, "tls": tls})).await;
     let pod = it.pod(&it.leader().await).await;
     let fill =
         "bench put --sequential --clients 32 --total 65536 --value-size 16384 --prefix large/";

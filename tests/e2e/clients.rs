@@ -32,7 +32,7 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
         it.make(json!({
             "replicas": 3,
             "options": {"quotaBackendBytes": 16 << 20},
-            "maintenance": {"disarmNoSpace": false},
+            "maintenance": {"disarmNoSpace": false, "compactWhenFull": "Never"},
         }))
         .await;
         until("the space to be used up", seconds(60), async || {
@@ -78,7 +78,12 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
 #[tokio::test]
 async fn a_quota_that_is_full_of_history_needs_no_person() {
     scenario("upkeep", async |it| {
-        it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
+        it.make(json!({
+            "replicas": 3,
+            "options": {"quotaBackendBytes": 16 << 20},
+            "maintenance": {"compactWhenFull": "Never"},
+        }))
+        .await;
         until("the space to be used up", seconds(60), async || {
             match it.writer().try_once("put", 1 << 20).await {
                 Err(why) if why.contains("space exceeded") => Ok(()),
@@ -102,10 +107,15 @@ async fn a_quota_that_is_full_of_history_needs_no_person() {
 #[tokio::test]
 async fn history_that_has_filled_the_quota_is_compacted_on_request() {
     scenario("compaction", async |it| {
-        it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
+        it.make(json!({
+            "replicas": 3,
+            "options": {"quotaBackendBytes": 16 << 20},
+            "maintenance": {"compactWhenFull": "Auto"},
+        }))
+        .await;
         it.writer().pause().await;
         let put = async || it.writer().try_once("put", 1 << 19).await;
-        // No kube-apiserver has written its key, so the default keeps the history. An upstream etcd
+        // No kube-apiserver has written its key, so `Auto` keeps the history. An upstream etcd
         // raises its first alarm for unused space, and that one ends with a defragmentation.
         let accepted_at = Cell::new(Instant::now());
         until("an alarm that stays", seconds(120), async || match put().await {
@@ -139,7 +149,7 @@ async fn no_client_is_sent_to_a_learner_nor_to_nobody() {
                 let served = served_by(it).await;
                 for pod in &served {
                     // A voter never becomes a learner: who is one now was one when it was served.
-                    let told = it.bed.ask(&it.namespace, pod, 2379, "readyz/non_learner").await;
+                    let told = it.ask_member(pod, "readyz/non_learner").await;
                     let is_learner = told.is_err_and(|why| why.contains("for learner"));
                     assert!(!is_learner, "clients are sent to the learner {pod}");
                 }

@@ -127,7 +127,10 @@ async fn what_is_set_on_a_running_cluster_takes_effect() {
             "size": "1Gi", "storageClassName": GROWS, "accessModes": ["ReadWriteOncePod"],
         });
         let storage = json!({"volumeClaimTemplate": volume});
-        it.make(json!({"replicas": 3, "token": "of-the-fields", "storage": storage})).await;
+        // The client ports are asked in plain text.
+        let tls = json!({"client": {"mode": "Preferred"}});
+        it.make(json!({"replicas": 3, "token": "of-the-fields", "storage": storage, "tls": tls}))
+            .await;
         assert_eq!(it.status().await.founding.expect("founded").token, "of-the-fields");
 
         let rows = table(&Names::of(&it.bed));

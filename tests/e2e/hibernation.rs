@@ -47,7 +47,7 @@ async fn a_cluster_sleeps_without_pods_and_wakes_up_whole() {
             json!({namespace: operator.namespace()})
         );
 
-        it.patch(json!({"hibernated": false, "networkPolicy": null})).await;
+        it.patch(json!({"hibernated": false, "networkPolicy": {"enabled": false}})).await;
         it.settles(3, seconds(120)).await;
         for member in &members {
             it.is_same(member).await;

@@ -22,7 +22,8 @@ async fn ten_clusters_at_once_become_ready_and_then_cost_nothing() {
         let names: Vec<String> = (0..10).map(|n| format!("t{n}")).collect();
         let begun = Instant::now();
         for name in &names {
-            it.apply_as(name, json!({"replicas": 3})).await;
+            let resources = json!({"requests": {"cpu": "10m", "memory": "32Mi"}});
+            it.apply_as(name, json!({"replicas": 3, "resources": resources})).await;
         }
         let mut took = BTreeMap::new();
         until("all to be ready", seconds(240), async || {

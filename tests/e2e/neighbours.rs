@@ -66,7 +66,8 @@ async fn objects_of_others_are_reported_and_left_alone_and_stop_no_repair() {
         it.delete_pod(&pod).await;
         it.expect_successor(&pod).await;
 
-        it.patch(json!({"networkPolicy": null, "podDisruptionBudget": {"enabled": false}})).await;
+        let off = json!({"enabled": false});
+        it.patch(json!({"networkPolicy": off, "podDisruptionBudget": off})).await;
         assert_eq!(read(it, OTHERS[0]).await, before[0]);
         it.api::<Service>().delete("c-client", &DeleteParams::default()).await.expect("deleted");
         it.settles(3, seconds(60)).await;

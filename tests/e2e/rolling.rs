@@ -135,7 +135,8 @@ async fn a_paused_cluster_is_left_as_it_is() {
 #[tokio::test]
 async fn a_sidecar_that_crashes_is_rolled_back_and_one_that_runs_is_not() {
     scenario("sidecars", async |it| {
-        it.make(json!({"replicas": 3, "rollout": {"canarySeconds": 10}})).await;
+        // The sidecar has no certificate.
+        it.make(json!({"tls": {"client": {"mode": "Preferred"}}, "replicas": 3, "rollout": {"canarySeconds": 10}})).await;
         let (members, before) = (ids(it).await, uids(it).await);
         let with_sidecar = |args: &[&str]| {
             let mounts = json!([{"name": "extra", "mountPath": "/extra"}]);

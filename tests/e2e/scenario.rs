@@ -356,6 +356,14 @@ impl Scenario {
         self.api::<Pod>().get(&name).await.expect("the pod is there")
     }
 
+    /// Asks the member in a pod on its port for probes and metrics, which needs no certificate.
+    pub(crate) async fn ask_member(&self, pod: &str, path: &str) -> Result<String, String> {
+        let object = self.api::<Pod>().get(pod).await.map_err(|error| error.to_string())?;
+        let probe = &json!(object)["spec"]["containers"][0]["readinessProbe"]["httpGet"];
+        let port = serde_json::from_value(probe["port"].clone()).expect("a port");
+        self.bed.ask(&self.namespace, pod, port, path).await
+    }
+
     /// The machine that a node's member runs on.
     pub(crate) async fn machine_of(&self, node: &str) -> String {
         self.pod(node).await.spec.and_then(|it| it.node_name).expect("it was scheduled")

@@ -70,10 +70,10 @@ async fn a_cluster_moves_to_tls_and_back_without_a_failed_write() {
         reaches(it, [Required, Required], "Settled").await;
         it.writer().none_failed("the move to TLS").await;
 
-        // The volumes say that the members use TLS, and the CA stays with them.
+        // The volumes say which TLS is in force, and the CA stays with them.
         it.writer().pause().await;
         it.delete().await;
-        it.apply(json!({"replicas": 3, "tls": {}})).await;
+        it.apply(json!({"replicas": 3})).await;
         assert_eq!(reaches(it, [Required, Required], "Settled").await.ca, status.ca);
         it.writer().use_tls(true).await;
         it.writer().resume().await;
@@ -82,6 +82,8 @@ async fn a_cluster_moves_to_tls_and_back_without_a_failed_write() {
         reaches(it, [Required, Preferred], "Settled").await;
         it.writer().use_tls(false).await;
         it.patch(json!({"tls": null})).await;
+        reaches(it, [Required, Preferred], "Settled").await;
+        it.patch(json!({"tls": plain})).await;
         reaches(it, [Disabled, Disabled], "Settled").await;
         it.writer().none_failed("the move back").await;
         for member in &members {

@@ -876,7 +876,7 @@ spec:
                     - message: write a size from 1 to 2147483647 bytes, with or without a unit
                       rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('1')) >= 0 && quantity(self).compareTo(quantity('2147483647')) <= 0
                   quotaBackendBytes:
-                    description: The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, or if it is not given, the engine's default applies.
+                    description: 'The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, it is the engine''s default of 2Gi. Default: the same, but on Kubernetes no more than the volumes hold, which is 200Mi for 1Gi, unless the cluster is from before 0.5.'
                     maxLength: 24
                     maximum: 9007199254740991
                     minimum: 0
@@ -1126,7 +1126,7 @@ spec:
                 - message: an even number adds a way to lose quorum and tolerates no more failures; write 1, 3, 5, 7 or 9
                   rule: self % 2 == 1
               resources:
-                description: 'The resource requests and limits of each member''s container. Default: none. Kubernetes only.'
+                description: 'The resource requests and limits of each member''s container. Default: requests of 100m of CPU and 256Mi of memory, each unless it has a limit; none for a cluster from before 0.5. Kubernetes only.'
                 properties:
                   limits:
                     additionalProperties:
@@ -1705,7 +1705,7 @@ spec:
               rule: has(self.nodes) != has(self.replicas)
             - fieldPath: .auth
               message: 'authentication needs client certificates, because Quorate logs in with one; write tls: {}'
-              rule: '!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || has(self.tls) && (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != ''Disabled'') && (!has(self.tls.client.certificates) || self.tls.client.certificates != ''None''))'
+              rule: '!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || !has(self.tls) || (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != ''Disabled'') && (!has(self.tls.client.certificates) || self.tls.client.certificates != ''None''))'
             - fieldPath: .image
               message: 'the engine Etcd runs out of an image: name one under image'
               rule: '!(has(self.engine) && self.engine == ''Etcd'') || has(self.image)'
@@ -2113,7 +2113,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               rollout:
-                description: The image and the settings with which a canary has last passed, and the last change if it has failed.
+                description: The image and the settings with which a canary has last passed, the last change if it has failed, and under `spec` the spec in force.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               selector:

@@ -109,6 +109,10 @@ pub struct RolloutRecord {
     /// Set while the cluster is a standby. Version 0.2 has recorded none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyRecord>,
+    /// The spec in force, as JSON. Only the operator records it here, from 0.5 on, and the planner
+    /// never sees it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec: Option<String>,
 }
 
 /// A change whose canary has failed.

@@ -24,6 +24,7 @@ pub(crate) const BUDGET: Work = Work("disruption budget");
 pub(crate) const OTHER_BUDGETS: Work = Work("other disruption budgets");
 pub(crate) const VOLUME_NOTES: Work = Work("annotations and sizes of volumes");
 pub(crate) const TLS_NOTES: Work = Work("annotations for TLS");
+pub(crate) const PROTECTION_NOTES: Work = Work("annotations for the protections in force");
 pub(crate) const SERVING_NOTES: Work = Work("annotations for pods that have served");
 pub(crate) const OUTDATED_CLAIMS: Work = Work("outdated claims");
 pub(crate) const OTHER_VOLUME: Work = Work("move to other volumes");

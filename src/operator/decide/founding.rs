@@ -13,17 +13,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use quorate_cluster::spec::{SpecError, Storage, quantity_bytes};
+use quorate_cluster::tls::{TlsStage, TlsStatus};
 use quorate_cluster::{Founding, FoundingId, NodeName, NodePhase, Timestamp};
 
 use crate::operator::cluster::Cluster;
 use crate::operator::memory::StateTimes;
 use crate::operator::objects::naming::{
     CLUSTER_LABEL, FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION,
-    PLACE_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION,
+    PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SET_ASIDE_AT_ANNOTATION, STAGE_ANNOTATION,
+    TOKEN_ANNOTATION,
 };
 use crate::operator::read::interpret::{self, is_scheduled, was_never_bound};
 use crate::operator::read::raw_observation::{RawObservation, node_of};
-use crate::operator::status::NodePlace;
+use crate::operator::status::report::smallest_volume;
+use crate::operator::status::{ClusterStatus, NodePlace};
 
 /// The stages that a founding node reaches one after the other. Only the first time counts as
 /// progress: a restarted container or the data that a node reads from its peers does not.
@@ -258,6 +261,42 @@ pub(crate) fn founding_and_places_on_volumes(
         founding.cluster = founding.cluster.or(owner.map(|it| it.cluster));
     }
     Some((founding?, places))
+}
+
+/// The status of a resource that was created again on the volumes of these places. It has the stage of
+/// TLS and the protections that the claims note, in place of any that the resource has had by itself.
+pub(crate) fn status_on_volumes(
+    cluster: &Cluster,
+    founding: Founding,
+    places: BTreeMap<NodeName, NodePlace>,
+    raw: &RawObservation,
+) -> ClusterStatus {
+    let mut status = ClusterStatus { founding: Some(founding), places, ..cluster.status().clone() };
+    let stage = stage_on_volumes(&status, raw);
+    status.tls = stage.map(|stage| TlsStatus { stage, ..TlsStatus::default() });
+    status.smallest_volume = smallest_volume(&status, raw);
+    status.backup = None;
+
+    let protections = notes_on_volumes(&status, raw, PROTECTIONS_ANNOTATION).next().cloned();
+    status.set_recorded_spec(protections);
+    status
+}
+
+/// The stage of TLS that the members' claims note.
+pub(crate) fn stage_on_volumes(status: &ClusterStatus, raw: &RawObservation) -> Option<TlsStage> {
+    let mut notes = notes_on_volumes(status, raw, STAGE_ANNOTATION);
+    notes.find_map(|note| serde_json::from_str(note).ok())
+}
+
+/// The values of an annotation of the members' claims. They are written in this order, so the first
+/// is the newest.
+fn notes_on_volumes<'a>(
+    status: &'a ClusterStatus,
+    raw: &'a RawObservation,
+    annotation: &'a str,
+) -> impl Iterator<Item = &'a String> {
+    let volumes = status.places.values().filter_map(|place| place.volume.as_ref());
+    volumes.filter_map(move |volume| raw.claims.get(volume)?.annotations().get(annotation))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ pub(crate) fn check_request(
         former_founding: choice.founding,
         timeline: lost.timeline,
         backup_index: lost.backup_index,
-        founded_with_tls: cluster.was_founded_with_tls(),
+        founded_with_tls: status.was_founded_with_tls(),
         origin: choice.check(&cluster.object.spec, lost)?,
         nodes: lost.nodes.to_vec(),
     }))
@@ -103,7 +103,7 @@ pub(crate) fn check_unfinished_restore(
     raw: &RawObservation,
 ) -> Result<(), SpecError> {
     let status = cluster.status();
-    if status.is_recovering() {
+    if status.is_recovering() || cluster.is_only_observed() {
         return Ok(());
     }
     if let Some(founding) = &status.founding {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_cluster::rollout::{Program, Setup};
+use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
 use quorate_cluster::spec::{Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
 use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{NodeName, ObservedNode, Wanted};
@@ -86,8 +86,9 @@ pub(crate) fn read_rollout(
     nodes: &BTreeMap<NodeName, ObservedNode>,
     raw: &RawObservation,
 ) -> RolloutReadings {
+    let record = cluster.status().rollout.clone().unwrap_or_default();
     let mut readings = RolloutReadings {
-        record: cluster.status().rollout.clone().unwrap_or_default(),
+        record: RolloutRecord { spec: None, ..record },
         target: target_setup(cluster),
         backup: memory.backup.report.as_ref().map(BackupReport::status_with_revision),
         ..RolloutReadings::default()

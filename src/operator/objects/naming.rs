@@ -77,6 +77,8 @@ pub(crate) const KEPT_ANNOTATION: &str = "quorate.dev/recovered-from";
 
 /// On a volume claim: the stage as JSON, for a resource that is created again on its volumes.
 pub(crate) const STAGE_ANNOTATION: &str = "quorate.dev/tls-stage";
+/// On a volume claim: `tls`, `backup` and `networkPolicy` of the spec in force as JSON, for the same.
+pub(crate) const PROTECTIONS_ANNOTATION: &str = "quorate.dev/protections";
 /// On a pod: the mode of its client ports, unless that is `Disabled`.
 pub(crate) const CLIENT_TLS_ANNOTATION: &str = "quorate.dev/client-tls";
 

@@ -22,7 +22,7 @@ impl SupportingObject {
             Self::PeerService | Self::ClientService => "create the cluster under another name",
             Self::ServiceAccount => "name an account in spec.podTemplate.serviceAccountName",
             Self::DisruptionBudget => "set spec.podDisruptionBudget.enabled: false",
-            Self::NetworkPolicy => "leave out spec.networkPolicy",
+            Self::NetworkPolicy => "set spec.networkPolicy.enabled: false",
         }
     }
 }

@@ -105,7 +105,7 @@ impl PodExecutor {
             // The new spec may be the correction, and must not be reported with the old failure.
             self.memory.failures = Failures::default();
         }
-        self.cluster.set_read_object(object);
+        self.cluster.set_object(object);
         Ok(Some(&self.cluster.object))
     }
 

@@ -18,8 +18,8 @@ use crate::operator::status::problems::Notice;
 use crate::operator::status::report::{refused_status, unobserved_status};
 
 impl PodExecutor {
-    /// Reports an invalid spec in the status, if no valid one was known before. Nothing is changed
-    /// in the cluster then.
+    /// Reports in the status why no turn can be taken, such as volumes of another cluster. Nothing is
+    /// changed in the cluster then.
     ///
     /// # Errors
     ///
@@ -41,7 +41,7 @@ impl PodExecutor {
         let mut written = self.write_unobserved_status().await;
         // If the resource itself cannot be read, every write would conflict with its last change.
         if let Ok(Some(_)) = written {
-            self.cluster.set_read_object(watched.clone());
+            self.cluster.set_object(watched.clone());
             self.memory.cache.needs_pruning = true;
             written = self.write_unobserved_status().await;
         }

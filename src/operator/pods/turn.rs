@@ -81,7 +81,6 @@ impl PodExecutor {
     /// [`PodsError`]. It is [`PodsError::Spec`] if the spec cannot be resolved.
     pub async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
         let PodExecutor { cluster, memory, reader, .. } = self;
-        cluster.choose_spec()?;
         cluster.fallback = find_fallback(cluster);
         if !cluster.status().hibernated {
             load_certificates(cluster, &mut memory.tls, reader).await?;
@@ -333,6 +332,7 @@ impl Executor for PodTurn<'_> {
         // Two operators would overwrite each other's verdicts.
         if memory.problems.other_operator.is_none() {
             let status = ClusterStatus { rollout: Some(verdict), ..cluster.status().clone() };
+            let status = cluster.with_spec_record(status);
             if self.input.has_reused_objects {
                 memory.cache.has_unrecorded_verdict = status != *cluster.status();
             } else {

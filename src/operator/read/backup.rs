@@ -17,6 +17,14 @@ pub(crate) const POLL_INTERVAL_MS: u64 = 1_500;
 /// Asks the job for its state. This calls no API server.
 pub(crate) async fn poll_backup_job(cluster: &Cluster, backup: &mut BackupJob) {
     let (now, recorded) = (Clock.steady_now(), cluster.status().backup.clone());
+    if cluster.is_only_observed() {
+        backup.report = recorded.map(BackupReport::new);
+        if let Some(report) = &mut backup.report {
+            report.fail("the job is not looked after while no valid spec is known".to_owned());
+        }
+        return;
+    }
+
     let is_restored = cluster.status().founding.as_ref().is_some_and(Founding::is_restore);
     let (Some(spec), job) = (&cluster.object.spec.backup, backup) else { return };
     let report = job.report.get_or_insert_with(|| BackupReport::new(recorded.unwrap_or_default()));

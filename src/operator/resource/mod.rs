@@ -1,11 +1,15 @@
 //! The `EtcdCluster` resource as the API server stores it: the spec that a cluster file has too,
 //! with Kubernetes' metadata and a status.
 
-pub(crate) mod null_fields;
+pub(crate) mod defaults;
 pub(crate) mod ownership;
 pub(crate) mod passed_on;
+pub(crate) mod spec_in_force;
+#[cfg(test)]
+mod stories;
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -33,6 +37,11 @@ pub struct ClusterObject {
 }
 
 impl ClusterObject {
+    pub(crate) fn status_or_empty(&self) -> &ClusterStatus {
+        static EMPTY: LazyLock<ClusterStatus> = LazyLock::new(ClusterStatus::default);
+        self.status.as_ref().unwrap_or(&EMPTY)
+    }
+
     /// The same cluster in the form of a cluster file.
     pub fn to_cluster_file(&self) -> EtcdCluster {
         EtcdCluster {

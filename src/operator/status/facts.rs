@@ -39,10 +39,12 @@ pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
     Facts {
         platform: platform(cluster),
         services: services(cluster, memory),
-        is_paused: cluster.object.spec.is_paused(),
+        is_paused: cluster.spec_choice.written.is_paused(),
         shutdown,
         is_waking: memory.times.availability == Availability::Waking,
         refused_specs: refusals.map(Fault::from).collect(),
+        kept_sections: cluster.spec_choice.kept_sections.clone(),
+        lacks_tls_choice: cluster.spec_choice.lacks_tls(),
         machines: of_pods(cluster, raw, |pod| pod.spec.as_ref()?.node_name.clone()),
         away_since: away_since(status, raw.steady_now),
         last_store_problem: problems.store.clone(),

@@ -111,8 +111,8 @@ pub struct ClusterStatus {
     /// True if the cluster was fenced or handed over when it last had a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superseded: Option<bool>,
-    /// The image and the settings with which a canary has last passed, and the last change if it has
-    /// failed.
+    /// The image and the settings with which a canary has last passed, the last change if it has
+    /// failed, and under `spec` the spec in force.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub rollout: Option<RolloutRecord>,

@@ -38,6 +38,9 @@ pub(crate) fn build_status(
     memory: &Memory,
     plan: TurnPlan<'_>,
 ) -> ClusterStatus {
+    // No step is taken without a valid spec, so none is announced.
+    let is_idle = cluster.is_only_observed() && !matches!(plan.step, Step::Blocked { .. });
+    let plan = if is_idle { TurnPlan { step: &Step::Done, ..plan } } else { plan };
     let TurnPlan { wanted, seen, step, raw } = plan;
     let (previous, facts) = (cluster.status(), facts(cluster, memory, raw));
     let report = Report::new(wanted, seen, step.clone(), &facts);
@@ -72,6 +75,9 @@ pub(crate) fn build_status(
         });
         status.plan = steps.collect();
     }
+    if cluster.is_only_observed() {
+        (status.operation, status.plan) = (None, Vec::new());
+    }
     let is_as_wanted = *step == Step::Done && status.operation.is_none()
         || cluster.is_ready() && is_routine_upkeep(plan, &report);
     status.phase = Some(phase(&status, &report, is_as_wanted));
@@ -97,7 +103,7 @@ fn observed_status(
     status.selector = cluster.names.label_selector();
     status.endpoints = client_endpoints(cluster, &memory.problems);
     status.members = member_statuses(cluster, memory, plan, facts);
-    status.smallest_volume = smallest_volume(cluster, raw);
+    status.smallest_volume = smallest_volume(&status, raw);
     let fullest = report.quotas.values().max();
     status.store = fullest.map(|it| store_size(*it, status.store)).or(status.store);
     ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
@@ -211,8 +217,11 @@ fn client_endpoints(cluster: &Cluster, problems: &Problems) -> Vec<String> {
 }
 
 /// The smallest of the volumes that members have; `None` if no claim has a volume.
-fn smallest_volume(cluster: &Cluster, raw: &RawObservation) -> Option<VolumeStatus> {
-    let volumes = cluster.status().places.values().filter_map(|place| {
+pub(crate) fn smallest_volume(
+    status: &ClusterStatus,
+    raw: &RawObservation,
+) -> Option<VolumeStatus> {
+    let volumes = status.places.values().filter_map(|place| {
         let claim = raw.claims.get(place.volume.as_ref()?)?;
         let spec = claim.spec.as_ref()?;
         Some(VolumeStatus {
@@ -272,11 +281,12 @@ fn shut_down(
         problems: Vec::new(),
         ..status
     };
-    set_shut_down(&mut status, phase, cluster.object.spec.is_paused(), now);
+    set_shut_down(&mut status, phase, cluster.spec_choice.written.is_paused(), now);
     status
 }
 
-/// The status if the spec is invalid and no valid one is known, so that nothing can be observed.
+/// The status if the cluster is hibernated under a refused spec, or if no turn can be taken at all, as on
+/// volumes of another cluster.
 pub(crate) fn refused_status(
     cluster: &Cluster,
     error: &SpecError,
@@ -291,7 +301,14 @@ pub(crate) fn refused_status(
         blocked: blocked(std::slice::from_ref(&problem), false),
         ..cluster.status().clone()
     };
-    set_failed(&mut status, &problem, (cluster.object.metadata.generation, now));
+    let at = (cluster.object.metadata.generation, now);
+    // A status that was copied together with the volumes describes another cluster.
+    if status.ready_replicas > 0 {
+        forget_members(&mut status);
+        set_unobserved(&mut status, &problem, at);
+    } else {
+        set_failed(&mut status, &problem, at);
+    }
     status.problems = with_problem(status.problems, problem, &[ProblemKind::SpecRefused]);
     status
 }
@@ -308,21 +325,24 @@ pub(crate) fn unobserved_status(
     let mut status = cluster.status().clone();
     let Some(first) = problems.first() else { return status };
     set_unobserved(&mut status, first, (cluster.object.metadata.generation, now));
-    for member in &mut status.members {
-        member.health = NodeHealth::Unknown;
-    }
+    forget_members(&mut status);
     let phase = if status.hibernated { status.phase } else { Some(Phase::Unknown) };
     let observed_generation = cluster.object.metadata.generation;
     ClusterStatus {
         observed_generation,
         phase,
-        ready_replicas: 0,
-        leader: None,
         operation: None,
         plan: Vec::new(),
         blocked: None,
         problems,
         ..status
+    }
+}
+
+fn forget_members(status: &mut ClusterStatus) {
+    (status.ready_replicas, status.leader) = (0, None);
+    for member in &mut status.members {
+        member.health = NodeHealth::Unknown;
     }
 }
 

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::operator::cluster::Cluster;
 use crate::operator::error::{PodsError, WRITE_STATUS, has_status_code};
 use crate::operator::objects::naming::MANAGER;
+use crate::operator::objects::requests::{is_outside_limit_range, with_default_requests};
 use crate::operator::read::with_retries;
 use crate::operator::resource::ClusterObject;
 use crate::operator::resource::ownership::Object;
@@ -51,6 +52,14 @@ pub(super) async fn patch_cluster(
 fn delete_params<K: Object>(object: &K, resource_version: Option<String>) -> DeleteParams {
     let preconditions = Some(Preconditions { uid: object.uid(), resource_version });
     DeleteParams { preconditions, ..DeleteParams::default() }
+}
+
+fn uid_if_created<K: Object>(created: Result<K, PodsError>) -> Result<Option<String>, PodsError> {
+    match created {
+        Ok(object) => Ok(object.uid()),
+        Err(error) if error.is_already_exists() => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Changes the objects of one cluster. Nothing else that a turn has can write to the API server.
@@ -113,6 +122,52 @@ impl Writer {
         created.map_err(PodsError::api_error(action))
     }
 
+    /// Creates a pod with the default requests. If those do not fit a `LimitRange`, the pod gets the
+    /// defaults of that range instead.
+    pub(crate) async fn create_pod(
+        &mut self,
+        cluster: &Cluster,
+        pod: &Pod,
+        action: &'static str,
+    ) -> Result<Pod, PodsError> {
+        if let Some(filled) = with_default_requests(pod, cluster.status().defaults()) {
+            match self.create(&filled, action).await {
+                Err(error) if error.rejection_message().is_some_and(is_outside_limit_range) => {}
+                result => return result,
+            }
+        }
+        self.create(pod, action).await
+    }
+
+    /// The same as [`Self::create_if_absent`], for a pod.
+    pub(crate) async fn create_pod_if_absent(
+        &mut self,
+        cluster: &Cluster,
+        pod: &Pod,
+        action: &'static str,
+    ) -> Result<Option<String>, PodsError> {
+        if self.exists(cluster, pod).await? {
+            return Ok(None);
+        }
+        uid_if_created(self.create_pod(cluster, pod, action).await)
+    }
+
+    /// Asks whether [`Self::create_pod`] would succeed.
+    pub(crate) async fn create_pod_in_dry_run(
+        &self,
+        cluster: &Cluster,
+        pod: &Pod,
+        action: &'static str,
+    ) -> Result<(), PodsError> {
+        if let Some(filled) = with_default_requests(pod, cluster.status().defaults()) {
+            match self.create_in_dry_run(&filled, action).await {
+                Err(error) if error.rejection_message().is_some_and(is_outside_limit_range) => {}
+                result => return result,
+            }
+        }
+        self.create_in_dry_run(pod, action).await
+    }
+
     /// Creates an object unless it exists. This is checked first, because a quota that is used up
     /// refuses the creation even if the object exists. Returns the uid of a new object.
     pub(crate) async fn create_if_absent<K: Object>(
@@ -124,11 +179,7 @@ impl Writer {
         if self.exists(cluster, object).await? {
             return Ok(None);
         }
-        match self.create(object, action).await {
-            Ok(created) => Ok(created.uid()),
-            Err(error) if error.is_already_exists() => Ok(None),
-            Err(error) => Err(error),
-        }
+        uid_if_created(self.create(object, action).await)
     }
 
     /// Asks whether the API server would admit an object, and stores nothing. An existing object of
@@ -258,6 +309,7 @@ impl Writer {
         cluster: &mut Cluster,
         status: ClusterStatus,
     ) -> Result<Option<Outcome>, PodsError> {
+        let status = cluster.with_spec_record(status);
         if cluster.has_status(&status, Clock.steady_now()) {
             return Ok(None);
         }

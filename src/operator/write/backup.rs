@@ -33,7 +33,8 @@ pub(crate) async fn reconcile_backup_job(
     writer: &mut Writer,
     raw: &RawObservation,
 ) {
-    if cluster.object.spec.backup.is_none() && cluster.status().backup.is_none() {
+    let has_no_job = cluster.object.spec.backup.is_none() && cluster.status().backup.is_none();
+    if has_no_job || cluster.is_only_observed() {
         return;
     }
     match (
@@ -88,7 +89,7 @@ async fn supervise_backup_pod(
     match (wanted, kept) {
         // The former job stores its last changes first, and may have the volume of the store.
         (Some(pod), None) if pods.iter().all(|it| is_termination_overdue(it, raw.now)) => {
-            writer.create(&pod, "create a pod").await.map(drop)
+            writer.create_pod(cluster, &pod, "create a pod").await.map(drop)
         }
         (Some(wanted), Some(pod)) => {
             let endpoints = annotation(&wanted, ENDPOINTS_ANNOTATION);

@@ -85,7 +85,8 @@ async fn try_next_pod(
     if !writer.exists::<ConfigMap>(cluster, &map).await? {
         writer.create_in_dry_run(&map, "create a configuration").await?;
     }
-    let Err(error) = writer.create_in_dry_run(&pod, "create a pod").await else { return Ok(()) };
+    let admitted = writer.create_pod_in_dry_run(cluster, &pod, "create a pod").await;
+    let Err(error) = admitted else { return Ok(()) };
     // The present pod counts against a quota until it is stopped.
     let fits = error.rejection_message().and_then(|it| fits_quota(it, |it| pod_usage(present, it)));
     if fits == Some(true) { Ok(()) } else { Err(error) }

@@ -13,7 +13,7 @@ use crate::operator::cluster::Cluster;
 use crate::operator::decide::TurnPlan;
 use crate::operator::decide::founding::{
     check_single_cluster, check_volume_origin, founding_and_places_on_volumes, has_never_run,
-    was_never_started,
+    status_on_volumes, was_never_started,
 };
 use crate::operator::decide::recovery::check_unfinished_restore;
 use crate::operator::error::PodsError;
@@ -107,9 +107,8 @@ pub(crate) async fn restore_record_from_volumes(
                        from which the members start; to restore, choose another name";
         problems.notice = Some(Notice { reason: "NotRestored", message: message.to_owned() });
     }
-    let mut status = cluster.status().clone();
-    status.founding = Some(founding);
-    status.places = places;
+    let status = status_on_volumes(cluster, founding, places, raw);
+    cluster.choose_spec_for(status.clone());
     if writer.write_status(cluster, status).await?.is_none() {
         check_unfinished_restore(cluster, raw)?;
     }

@@ -21,8 +21,8 @@ use super::successors::{place_successors, take_up_requests};
 use super::supporting_objects::apply_supporting_objects;
 use super::tls::annotate_with_tls;
 use super::volumes::{
-    annotate_and_expand_volumes, protect_volumes_from_argo_cd, prune_volumes, record_serving_pods,
-    renew_outdated_claims, request_other_volume,
+    annotate_and_expand_volumes, annotate_with_protections, protect_volumes_from_argo_cd,
+    prune_volumes, record_serving_pods, renew_outdated_claims, request_other_volume,
 };
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::TurnPlan;
@@ -65,6 +65,7 @@ pub(crate) async fn do_housekeeping(
         annotate_and_expand_volumes(cluster, &mut memory.problems, writer, raw)
     );
     chore!(memory, chores::TLS_NOTES, annotate_with_tls(cluster, &memory.tls, writer, raw));
+    chore!(memory, chores::PROTECTION_NOTES, annotate_with_protections(cluster, writer, raw));
     chore!(memory, chores::SERVING_NOTES, record_serving_pods(cluster, writer, seen, raw));
     // The rest deletes or replaces by what the status says, and so needs that to be current.
     if memory.failures.last(chores::RECORD).is_some() {

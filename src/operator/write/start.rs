@@ -52,7 +52,7 @@ pub(crate) async fn found_cluster(
             if let Some(why) = reason_against_founding(cluster, reader).await? {
                 return Ok(not_now(why));
             }
-            Founding::new(FoundingId(random()?), wanted)
+            Founding::new(wanted.defaults.founding_id(random()?), wanted)
         }
     };
     for node in nodes {
@@ -240,7 +240,7 @@ async fn create_node_objects(
     writer.create_if_absent::<ConfigMap>(cluster, &map, "create a configuration").await?;
     let map = map.metadata.name.unwrap_or_default();
     let pod = cluster.builder().pod(node, &place, &config, &map, start)?;
-    if let Some(uid) = writer.create_if_absent(cluster, &pod, "create a pod").await? {
+    if let Some(uid) = writer.create_pod_if_absent(cluster, &pod, "create a pod").await? {
         memory.operator_check.own_pods.insert(place.pod.clone(), uid);
     }
     memory.cache.needs_pruning = true;

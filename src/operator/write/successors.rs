@@ -138,7 +138,7 @@ async fn begin_trial(
         create_volume(cluster, reader, writer, &claim, raw).await?;
     }
     let pod = cluster.builder().trial_pod(node, next)?;
-    writer.create_if_absent(cluster, &pod, "create a trial pod").await.map(drop)
+    writer.create_pod_if_absent(cluster, &pod, "create a trial pod").await.map(drop)
 }
 
 fn same_machine_notice(node: &NodeName, machine: Option<&str>) -> Notice {

@@ -228,7 +228,10 @@ pub(crate) async fn reconcile_network_policy(
             let policy = network_policy(cluster, &name, spec, reader.operator_namespace())?;
             apply_if_changed(cluster, memory, reader, writer, &policy).await
         }
-        None => delete_network_policy(cluster, memory, reader, writer, &name).await,
+        None if cluster.spec_choice.ends_network_policy() => {
+            delete_network_policy(cluster, memory, reader, writer, &name).await
+        }
+        None => Ok(()),
     };
     let refusal = result.as_ref().err().and_then(PodsError::rejection_message);
     let fix = "correct this field, or give the operator the permissions of its chart";

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kube::ResourceExt;
-use quorate_cluster::Process;
 use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus};
+use quorate_cluster::{Defaults, Process};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles, CertificateRequest};
 use quorate_plan::security::founding_stage;
@@ -15,6 +15,7 @@ use super::Writer;
 use super::tls_secrets::{read_issuer, write_bundles};
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::chores;
+use crate::operator::decide::founding::stage_on_volumes;
 use crate::operator::error::PodsError;
 use crate::operator::memory::{ClusterTls, Memory};
 use crate::operator::objects::build::hex_digest;
@@ -23,6 +24,7 @@ use crate::operator::read::Reader;
 use crate::operator::read::object_watches::is_recheck_due;
 use crate::operator::read::raw_observation::{RawObservation, pod_address};
 use crate::operator::read::secrets::{StoredSecrets, read_bundles};
+use crate::operator::resource::defaults::former_default_tls;
 use crate::operator::status::problems::Notice;
 use crate::operator::status::{ClusterStatus, Phase};
 
@@ -80,12 +82,19 @@ pub(crate) async fn prepare_tls(
     cluster.tls_status = recorded_tls(cluster, raw, &goal);
     let Some(recorded) = cluster.tls_status.clone() else { return Ok(()) };
     let is_new = cluster.status().founding.as_ref().is_none_or(|it| it.cluster.is_none());
-    if cluster.object.spec.is_paused() && (is_new || !recorded.uses_tls()) {
+    let is_held = cluster.object.spec.is_paused() && (is_new || !recorded.uses_tls());
+    if is_held || cluster.is_only_observed() {
         return Ok(());
     }
     let mut status = recorded.clone();
-    // On the way back to plain text, the spec may no longer name the issuer.
-    if goal.uses_tls() || status.uses_tls() && memory.tls.certificates.bundles.trusts_own_ca() {
+    if is_issuer_unknown(cluster, &memory.tls.certificates.bundles) {
+        let why = "spec.tls is missing, and an earlier release has not recorded its issuer; put it \
+                   back, or write tls: {} for a new CA of the cluster's own";
+        memory.tls.certificates.outcome = Some(Err(why.to_owned()));
+    } else if goal.uses_tls()
+        || status.uses_tls() && memory.tls.certificates.bundles.trusts_own_ca()
+    {
+        // On the way back to plain text, the spec may no longer name the issuer.
         renew_certificates_if_due(cluster, memory, reader, writer, raw, is_check).await;
     } else {
         memory.tls.certificates.outcome = None;
@@ -107,6 +116,18 @@ pub(crate) async fn prepare_tls(
     Ok(())
 }
 
+/// Whether a cluster of an earlier release has lost a `spec.tls` that may have named an issuer. A new CA
+/// would then shut out its clients.
+fn is_issuer_unknown(cluster: &Cluster, bundles: &Bundles) -> bool {
+    let (status, goal) = (cluster.status(), cluster.tls_goal());
+    let has_had_section = goal.uses_tls() && goal != former_default_tls();
+
+    status.defaults() == Defaults::Former
+        && cluster.spec_choice.lacks_tls()
+        && has_had_section
+        && !bundles.0.contains_key(&BundleName::Ca)
+}
+
 pub(crate) fn with_tls_report(
     cluster: &Cluster,
     tls: &ClusterTls,
@@ -119,15 +140,12 @@ pub(crate) fn with_tls_report(
 
 /// The stage in the status, or else on the volume claims, or else that of the founding.
 fn recorded_tls(cluster: &Cluster, raw: &RawObservation, goal: &TlsStage) -> Option<TlsStatus> {
-    let volumes = cluster.status().places.values().filter_map(|it| it.volume.as_ref());
-    let mut notes =
-        volumes.filter_map(|it| raw.claims.get(it)?.annotations().get(STAGE_ANNOTATION));
-    let stage = notes
-        .find_map(|it| serde_json::from_str(it).ok())
-        .or_else(|| (cluster.was_founded_with_tls() == Some(true)).then(|| goal.clone()))
+    let status = cluster.status();
+    let stage = stage_on_volumes(status, raw)
+        .or_else(|| (status.was_founded_with_tls() == Some(true)).then(|| goal.clone()))
         .or_else(|| goal.uses_tls().then(TlsStage::default));
     let restored = stage.map(|stage| TlsStatus { stage, ..TlsStatus::default() });
-    cluster.status().tls.clone().or(restored)
+    status.tls.clone().or(restored)
 }
 
 /// Notes the stage on the volume claims, and has the kubelets deliver new certificates.
@@ -249,8 +267,7 @@ fn report_missing_service_name(cluster: &Cluster, memory: &mut Memory) {
 }
 
 fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRequest {
-    let defaults = cluster.resolve_spec().map(|wanted| wanted.defaults).unwrap_or_default();
-    let mut request = request_for(&cluster.object.spec, defaults);
+    let mut request = request_for(&cluster.object.spec, cluster.status().defaults());
     let (members, namespace) = (cluster.names.host_name("*"), &cluster.names.namespace);
     let domain = &cluster.dns_domain;
     request.optional_names.push(format!("{members}.{domain}"));

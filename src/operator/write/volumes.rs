@@ -20,7 +20,8 @@ use crate::operator::memory::RefusedExpansion;
 use crate::operator::objects::argo_cd::missing_argo_cd_annotations;
 use crate::operator::objects::naming::{
     CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION,
-    PLACE_ANNOTATION, SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION, new_place,
+    PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION,
+    TOKEN_ANNOTATION, new_place,
 };
 use crate::operator::read::change_trial::{served_with, setup_of};
 use crate::operator::read::interpret::{self, granted_size, requested_bytes, was_never_bound};
@@ -79,6 +80,23 @@ pub(crate) async fn annotate_and_expand_volumes(
             continue;
         }
         writer.annotate_volume(cluster, claim, json!(annotations)).await?;
+    }
+    Ok(())
+}
+
+/// Notes on each member's claim what a resource that is created again on it has to keep (safety 21).
+pub(crate) async fn annotate_with_protections(
+    cluster: &Cluster,
+    writer: &mut Writer,
+    raw: &RawObservation,
+) -> Result<(), PodsError> {
+    let protections = cluster.spec_choice.protections();
+    let volumes = cluster.status().places.values().filter_map(|place| place.volume.as_ref());
+    for claim in volumes.filter_map(|volume| raw.claims.get(volume)) {
+        if claim.annotations().get(PROTECTIONS_ANNOTATION) != protections.as_ref() {
+            let annotations = json!({PROTECTIONS_ANNOTATION: protections});
+            writer.annotate_volume(cluster, claim, annotations).await?;
+        }
     }
     Ok(())
 }

@@ -219,9 +219,10 @@ fn cluster(bed: &Names) -> Vec<Field> {
 fn auth() -> Vec<Field> {
     let both =
         json!([{"name": "a", "permissions": [{"key": "a", "prefix": "a", "access": "Read"}]}]);
-    let both = json!({"tls": {}, "auth": {"roles": both}});
+    let both = json!({"auth": {"roles": both}});
+    let plain = json!({"tls": {"client": {"mode": "Disabled"}}, "auth": {"enabled": true}});
     vec![
-        field("auth.enabled").by(AUTH).refused(json!({"auth": {"enabled": true}}), "auth", "tls"),
+        field("auth.enabled").by(AUTH).refused(plain, "auth", "tls"),
         field("auth.roles").by(AUTH).refused(both, "auth.roles[0].permissions[0]", "one of key"),
         field("auth.users").by(AUTH),
         field("auth.prune").by(AUTH),

@@ -128,7 +128,7 @@ pub struct Metadata {
         "fieldPath": ".restore"
     },
     {
-        "rule": "!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || has(self.tls) && (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != 'Disabled') && (!has(self.tls.client.certificates) || self.tls.client.certificates != 'None'))",
+        "rule": "!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || !has(self.tls) || (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != 'Disabled') && (!has(self.tls.client.certificates) || self.tls.client.certificates != 'None'))",
         "message": "authentication needs client certificates, because Quorate logs in with one; write tls: {}",
         "fieldPath": ".auth"
     },
@@ -283,7 +283,8 @@ pub struct ClusterSpec {
     /// only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSpec>,
-    /// The resource requests and limits of each member's container. Default: none. Kubernetes only.
+    /// The resource requests and limits of each member's container. Default: requests of 100m of CPU and
+    /// 256Mi of memory, each unless it has a limit; none for a cluster from before 0.5. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
     /// Settings of the members' pods. Kubernetes only.
@@ -360,8 +361,9 @@ pub struct OptionsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 9_007_199_254_740_991_u64))]
     pub snapshot_count: Option<u64>,
-    /// The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, or if it is
-    /// not given, the engine's default applies.
+    /// The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, it is the
+    /// engine's default of 2Gi. Default: the same, but on Kubernetes no more than the volumes hold,
+    /// which is 200Mi for 1Gi, unless the cluster is from before 0.5.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",

@@ -91,11 +91,6 @@ impl NullFields {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// The error that [`Self::check_change`] returns for each field if its section is in force.
-    pub fn refusals(&self) -> impl Iterator<Item = SpecError> {
-        self.0.iter().map(NullField::refusal)
-    }
-
     /// What to tell the author of a file that is accepted with these fields.
     pub fn warnings(&self) -> impl Iterator<Item = SpecError> {
         let what = "this has no value, so it counts as left out";

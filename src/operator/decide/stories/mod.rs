@@ -34,6 +34,8 @@ impl Story {
     /// Three healthy voters. The node `c-1` has the member 1, the pod and the claim `c-1-first`, and the
     /// machine `m1`, and so on.
     fn new(spec: &Value) -> Story {
+        let mut spec = spec.clone();
+        spec["replicas"] = json!(3);
         let founding =
             json!({"id": "f1", "token": "c", "nodes": {}, "started": [], "cluster": "c1"});
         let object = json!({
