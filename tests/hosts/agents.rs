@@ -5,12 +5,13 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use quorate_testkit::cluster::SOON;
+use quorate_testkit::cluster::{SOON, verify_at};
 use quorate_testkit::member::Engine;
 use quorate_testkit::namespaces::shell;
 use quorate_testkit::process::Signal;
 use quorate_testkit::spec::PLAIN_TEXT;
 use quorate_testkit::wait::now;
+use quorate_testkit::writer::Writer;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 
 use crate::apart::in_lab;
@@ -34,6 +35,8 @@ on_both_engines![
 on_embedded![
     #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
     hosts_of_the_former_release_are_upgraded_one_after_the_other,
+    #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
+    one_machine_of_the_former_release_stays_open_to_its_clients,
 ];
 
 on_etcd![
@@ -229,6 +232,38 @@ fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time(engine: Engine
             host.up_arguments.replace(vec!["--engine".to_owned(), etcd.display().to_string()]);
         }
         restarts_each_node_once(lab, || upgrade(&etcd));
+    });
+}
+
+fn one_machine_of_the_former_release_stays_open_to_its_clients(engine: Engine) {
+    in_lab(engine, |lab| {
+        let program = lab.dir.join("quorate");
+        replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
+        lab.edit(|spec| spec.rollout.clear());
+        let [machine, second, third] = lab.three();
+        machine.write_file(&lab.yaml().replace(PLAIN_TEXT, ""));
+        machine.power_on();
+        for other in [second, third] {
+            machine.shell(&format!("ip address add {}/24 dev eth0", other.address()));
+        }
+
+        let home = lab.dir.join("home").display().to_string();
+        machine.up_arguments.borrow_mut().extend(["--home".into(), home.clone()]);
+        machine.start_agent(&[]);
+        let ids = wait_for("three voters", || lab.ready_voters());
+        let writer = Writer::start(&lab.endpoints(), 20);
+        writer.goes_on(10);
+
+        replace(&program, quorate_testkit::quorate_binary());
+        machine.stop_agent();
+        machine.start_agent(&[]);
+        assert_eq!(wait_for("three voters", || lab.ready_voters()), ids);
+        writer.goes_on(10);
+        verify_at(&lab.endpoints(), &writer.stop());
+        wait_for("a healthy cluster that is called open", || {
+            let status = machine.quorate(&["status", "--home", &home]);
+            require(status.code == Some(0) && status.stdout.contains("(Open)"), status)
+        });
     });
 }
 
