@@ -300,10 +300,10 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write(engine
         for host in hosts {
             host.write_file(&without_tls.replace(PLAIN_TEXT, ""));
         }
-        let status = first.reports("the files in force", |status| {
+        first.reports("the files in force, and the kept section", |status| {
             hosts.iter().all(|host| status.host(&host.name)["file"] == "in-force")
+                && status.mentions("spec.tls is left out, so it stays")
         });
-        assert!(status.mentions("spec.tls is left out, so it stays"), "{}", status.json);
         let in_force = apply(&["tls: {formerCaDays: 0}", "maintenance: {hashCheckSeconds: 999}"]);
         assert!(in_force.ok().contains("does not differ"));
 
