@@ -41,19 +41,24 @@ impl ConfigFile {
     }
 
     fn settings(&self) -> Result<FileSettings, RenderError> {
-        if !self.is_env_file {
-            return yaml_settings(&self.text);
-        }
-        let EnvSettings { settings, unknown } = env_settings(env_file_variables(&self.text)?);
-        if let Some(error) = self.find_missing_prefix() {
-            return Err(error);
-        }
-        if settings.is_empty() {
-            let what =
-                "the file has no setting of etcd's; write them as ETCD_NAME=value, or as YAML";
+        let found = if self.is_env_file {
+            let EnvSettings { settings, unknown } = env_settings(env_file_variables(&self.text)?);
+            if let Some(error) = self.find_missing_prefix() {
+                return Err(error);
+            }
+            FileSettings { settings, unknown }
+        } else {
+            yaml_settings(&self.text)?
+        };
+
+        // A full disk or a failed template leaves such a file, and with the defaults the node would create
+        // a cluster of its own.
+        if found.settings.is_empty() {
+            let what = "the file has no setting of etcd's; write them as ETCD_NAME=value, or as YAML, or \
+                        leave the file out for the defaults";
             return Err(RenderError::Other(what.to_owned()));
         }
-        Ok(FileSettings { settings, unknown })
+        Ok(found)
     }
 
     /// Finds a setting whose name lacks the prefix `ETCD_`. It would be ignored, and with the

@@ -105,6 +105,10 @@ pub fn read_settings(
     warnings.extend(unknown.map(|it| format!("unrecognized environment variable {it} is ignored")));
 
     let (file, settings) = if let Some(path) = path_from_flag.or(path_from_variable) {
+        if path.is_empty() {
+            let what = "--config-file names no file; give its path, or leave the flag out";
+            return Err(without_location(RenderError::Other(what.to_owned())));
+        }
         let mut ignored: Vec<_> = flags.keys().map(|n| format!("--{n}")).collect();
         ignored.extend(env.keys().map(|n| env_name(n)));
         if !ignored.is_empty() {
@@ -226,7 +230,8 @@ fn split_flags(flags: &[String], warnings: &mut Vec<String>) -> (Option<String>,
             None => (name, None),
         };
         if name == "config-file" {
-            path = value.or_else(|| flags.next().cloned());
+            // Without a value, as after an unset variable of a script, the node must not take the defaults.
+            path = Some(value.or_else(|| flags.next().cloned()).unwrap_or_default());
         } else if OBSOLETE_FLAGS.contains(&name) {
             warnings.push(format!("--{name} is no longer supported; it is ignored"));
         } else {
@@ -345,6 +350,31 @@ mod tests {
         ] {
             let error = read_file(text).expect_err(text);
             assert!(error.contains(said), "{said} is not in {error}");
+        }
+    }
+
+    #[test]
+    fn a_file_without_any_setting_is_refused_and_so_is_the_flag_without_a_file() {
+        let texts = [
+            "",
+            "\r\n \n",
+            "\u{feff}",
+            "# name: a\n",
+            "#ETCD_NAME=a",
+            "---\n",
+            "{}",
+            "ETCD_NAME=",
+            "name:",
+        ];
+        for text in texts {
+            let error = read_file(text).expect_err(text);
+            assert!(error.contains("no setting"), "{text:?}: {error}");
+        }
+        read_file("# One is enough.\nname: a").unwrap();
+
+        for flag in ["--config-file", "--config-file="] {
+            let error = read_settings(&[flag.to_owned()], []).unwrap_err();
+            assert!(error.to_string().contains("names no file"), "{error}");
         }
     }
 
