@@ -157,7 +157,7 @@ class Cluster(ExitStack):
     def found(self, size, snapshot):
         for member in [self.new_member() for _ in range(size)]:
             if snapshot:
-                restore = [os.environ["QUORATE"], "snapshot", "restore", snapshot]
+                restore = [os.environ["QUORATE"], "snapshot", "restore", "--bump-revision=0", snapshot]
                 subprocess.run(restore + self.identity(member), cwd=self.directory, check=True)
             self.start(member)
         anonymous = self.tool().using(user="")

@@ -30,7 +30,7 @@ fn restored_cluster(values: &[&str]) -> Cluster {
             ["--name", "--data", "--initial"].iter().any(|prefix| it.starts_with(prefix))
                 && !it.contains("-state=")
         });
-        let mut args = vec!["snapshot", "restore", file];
+        let mut args = vec!["snapshot", "restore", file, "--bump-revision=0"];
         args.extend(flags.iter().map(String::as_str));
         let (code, output) = quorate(&args);
         assert_eq!(code, 0, "{output}");

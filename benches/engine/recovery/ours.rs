@@ -64,7 +64,8 @@ impl Side for Ours<'_> {
     }
 
     fn unpack(&self, file: &Path, member: &Member) {
-        run(&mut unpack_command(Path::new(quorate_binary()), file, member));
+        // etcdutl keeps the revision and the history too.
+        run(unpack_command(Path::new(quorate_binary()), file, member).arg("--bump-revision=0"));
     }
 
     fn back_up(&self, _: &str, meter: &mut Meter<'_, '_>) {

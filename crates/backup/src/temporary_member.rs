@@ -46,7 +46,10 @@ impl TemporaryMember {
     /// Restores [`SNAPSHOT_FILE`] in `dir`, deletes it, and starts the member.
     pub(super) fn from_snapshot(program: &Path, dir: &Path) -> Result<TemporaryMember> {
         TemporaryMember::start(program, dir, &[], |identity| {
-            let restore = format!("snapshot restore {SNAPSHOT_FILE} --drop-auth {identity}");
+            // A drill compares the revisions and the history with those of the cluster.
+            let restore = format!(
+                "snapshot restore {SNAPSHOT_FILE} --drop-auth --bump-revision=0 {identity}"
+            );
             Process::spawn(program, dir, &restore, &[])?
                 .wait_until(|has_succeeded| has_succeeded)?;
             Ok(fs::remove_file(dir.join(SNAPSHOT_FILE))?)

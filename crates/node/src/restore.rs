@@ -1,8 +1,11 @@
 //! Restores a snapshot file into an empty data directory, as a founding member of a new cluster.
 //!
+//! The directory [`TEMPORARY_HOME`] comes first, and marks the data as unfinished until the copy of the stamp is
+//! there, which comes last. Whatever reads a data directory asks [`check_finished`] first, and the guard keeps an
+//! upstream etcd away. So nothing starts from the remains of a restore that was killed.
+//!
 //! The records are written while another thread verifies the file's checksum. Only if that is right, the
-//! checkpoint is completed, and the log and the stamp are written in this order. A node refuses data
-//! without a stamp, so it never starts from the remains of a restore that was killed.
+//! checkpoint is completed, and the log and the stamp are written in this order.
 
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -18,15 +21,18 @@ use quorate_engine::snapshot_file;
 use quorate_engine::snapshot_file::{
     Checksum, FileError, KeyCounter, MAX_REVISION, PackedFile, Summary,
 };
+use quorate_io::test_abort::abort_if_requested;
 
 use super::founders::{Founders, find_repeated_url};
-use super::home::{HomeError, HomeLock, Layout, NodeHome, Stamp, engine_dir};
+use super::home::{
+    HomeError, HomeLock, Layout, NodeHome, STAMP_COPY_FILE, Stamp, engine_dir, write_guard,
+};
 use super::peer_address::check_listed_address;
 use super::prepare::new_stamp;
 
 /// The home that is used during a restore, inside the data directory. The node's own home is not
 /// created, because restored data is often moved or given to another user before its first start.
-pub(crate) const TEMPORARY_HOME: &str = ".restore";
+const TEMPORARY_HOME: &str = ".restore";
 pub(super) const CHANGED: &str = "it has changed while it was read; restore a copy of it";
 
 /// An open snapshot file. Each clone has a position of its own.
@@ -102,9 +108,14 @@ pub async fn restore(
     check_empty(&data_dir)?;
     let former_home_lock = lock_former_home(home)?;
     let mut target = Target::create(&data_dir)?;
+    abort_if_requested("snapshot-restore", "marked");
     options.layout.create(&data_dir)?;
+    write_guard(&data_dir)?;
+    abort_if_requested("snapshot-restore", "guarded");
+
     let mut keys = KeyCounter::default();
     let (data, summary) = import_and_verify(&file, &data_dir, options, &mut keys)?;
+    abort_if_requested("snapshot-restore", "records");
     let mut state = restored_state(&summary, options.revision_bump)?;
     if options.drops_auth {
         state.auth = AuthData::default();
@@ -114,7 +125,10 @@ pub async fn restore(
     let cluster = restored_cluster_id(&founders, content_hash, state.revision);
     let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
     finish_import(data, &data_dir, &state, &stamp, founders).await?;
+    abort_if_requested("snapshot-restore", "log");
+
     target.home.write_stamp_copy(&target.lock, &stamp, &config.initial_advertise_peer_urls)?;
+    abort_if_requested("snapshot-restore", "stamp");
     if let Some(lock) = &former_home_lock {
         // With the stamp of the former member, the node would refuse the new data as stale.
         home.clear_promise(lock)?;
@@ -122,6 +136,20 @@ pub async fn restore(
     }
     target.is_complete = true;
     Ok(Restored { stamp, revision: state.revision, key_count: keys.count(), summary })
+}
+
+/// Refuses a data directory in which a restore runs, or was killed. The error says what to do.
+pub(crate) fn check_finished(data_dir: &Path) -> Result<(), String> {
+    if !data_dir.join(TEMPORARY_HOME).exists()
+        || engine_dir(data_dir).join(STAMP_COPY_FILE).exists()
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "{} holds a part of a snapshot, because `quorate snapshot restore` has not finished (if it was \
+         killed, delete all in the directory, also {TEMPORARY_HOME}, and repeat it)",
+        data_dir.display()
+    ))
 }
 
 /// As [`import_records`], and verifies the file's checksum meanwhile.
@@ -179,7 +207,7 @@ pub(super) async fn finish_import(
     founders: Vec<FoundingMember>,
 ) -> Result<(), RestoreError> {
     data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?;
-    Ok(crate::home::write_guard(data_dir)?)
+    Ok(write_guard(data_dir)?)
 }
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, RestoreError> {
@@ -265,6 +293,7 @@ fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
     if visible_entries(data_dir).map_err(unlisted)?.is_empty() {
         return Ok(());
     }
+    check_finished(data_dir).map_err(RestoreError::Refused)?;
     let dir = data_dir.display();
     refuse(format!("--data-dir {dir} is not empty; move its content away, or choose another one"))
 }
@@ -311,15 +340,19 @@ impl Drop for Target {
     /// Errors are ignored, because neither a node nor another restore uses what is left.
     fn drop(&mut self) {
         let data_dir = self.home.data_dir();
+        if self.is_complete {
+            let _ = fs::remove_dir_all(self.home.dir());
+            return;
+        }
+
+        // The mark goes last, so that a kill meanwhile leaves the rest marked.
+        let _ = fs::remove_file(engine_dir(&data_dir).join(STAMP_COPY_FILE));
+        for part in ["log", "store", "member"] {
+            let _ = fs::remove_dir_all(data_dir.join(part));
+        }
         let _ = fs::remove_dir_all(self.home.dir());
-        if !self.is_complete {
-            let _ = fs::remove_file(data_dir.join("quorate-stamp.json"));
-            for part in ["log", "store", "member"] {
-                let _ = fs::remove_dir_all(data_dir.join(part));
-            }
-            for dir in &self.created {
-                let _ = fs::remove_dir(dir);
-            }
+        for dir in &self.created {
+            let _ = fs::remove_dir(dir);
         }
     }
 }

@@ -13,13 +13,13 @@ use super::discovery::{self, Discovery};
 use super::disk_failure::with_disk_failure;
 use super::home::{HomeLock, Layout, NodeHome, NodePhase};
 use super::node_process::{NodeProcess, clean_exit};
-use super::prepare::{PreparedNode, StartRequest, lock_data, prepare_node};
+use super::prepare::{PreparedNode, StartRequest, lock_data, prepare_node, refusal};
 use super::restored_founding::restore_founder;
 use super::state_reporter::{self, ReportTargets};
 use super::tls::NodeTls;
 use super::upstream::EtcdBinary;
 use super::waiting::{HealthPages, WAITS_FOR_MEMBERS};
-use super::{embedded, force_new_cluster, import, notify};
+use super::{embedded, force_new_cluster, import, notify, restore};
 use crate::node_process::wait_for_stop;
 
 /// All that is needed to run a node once.
@@ -115,6 +115,7 @@ impl NodeRun {
         mut report_phase: impl FnMut(NodePhase),
     ) -> Result<PreparedNode, StartRefusal> {
         let (home, mut config) = (&self.home, self.config.clone());
+        restore::check_finished(&home.data_dir()).map_err(|why| refusal(ExitKind::Foreign, why))?;
         if home.has_interrupted_conversion() {
             lock_data(home, lock)?;
             home.finish_conversion()?;

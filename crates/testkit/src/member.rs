@@ -255,12 +255,23 @@ impl Member {
         command
     }
 
-    /// Makes its data directory from a snapshot file, with the tool of its engine.
+    /// Makes its data directory from a snapshot file, with the tool of its engine. Unless a flag raises it,
+    /// the revision stays that of the file with both tools.
     pub fn restore(&self, file: &Path, flags: &[&str]) -> Output {
+        let mut command = self.restore_command(file);
+        let has_bump = flags.iter().any(|flag| flag.starts_with("--bump-revision"));
+        if self.engine == Engine::Embedded && !has_bump {
+            command.arg("--bump-revision=0");
+        }
+        command.args(flags).output().unwrap()
+    }
+
+    /// The command that restores a snapshot file as this member, with the defaults of its tool.
+    pub fn restore_command(&self, file: &Path) -> Command {
         let mut command = self.engine.file_tool();
-        command.current_dir(self.dir()).args(["snapshot", "restore"]).arg(file).args(flags);
+        command.current_dir(self.dir()).args(["snapshot", "restore"]).arg(file);
         command.args(self.settings()[..4].iter().map(|(flag, value)| format!("--{flag}={value}")));
-        command.output().unwrap()
+        command
     }
 
     /// Runs the tool of an engine in its directory, with it as the endpoint. That has to succeed.

@@ -11,17 +11,24 @@ use quorate_node::settings::read_settings;
 use super::input::{InputFile, to_command_error};
 use crate::cli::prelude::*;
 
+/// More writes than a cluster takes between two snapshots: a week of 1,600 a second. It is a constant, so that
+/// members which are restored one by one still agree.
+const DEFAULT_REVISION_BUMP: u64 = 1_000_000_000;
+
 /// Create the data directory of a new cluster's member from a snapshot
 ///
 /// Takes a snapshot of Quorate or of etcd, and the flags of `etcdutl snapshot restore`. Run it once
 /// for each member, with the same file, initial cluster and token. Then start each member with
 /// `quorate node`. The data is for Quorate's own engine; for an upstream etcd, use etcdutl.
+///
+/// Unlike etcdutl, this raises the revision and compacts the history, because clients may have seen later
+/// revisions than the file has. Their watches then end, and they read the keys again.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate snapshot restore backup.db --data-dir restored
   quorate snapshot restore backup.db --name a --data-dir /var/lib/etcd/a \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
-    --initial-cluster-token restore-1 --bump-revision 1000000000 --mark-compacted")]
+    --initial-cluster-token restore-1")]
 pub(crate) struct Args {
     /// The snapshot file
     file: PathBuf,
@@ -41,14 +48,15 @@ pub(crate) struct Args {
     /// The peer URLs of this member [default: as in --initial-cluster, or port 2380 of localhost]
     #[arg(long, value_name = "URL,...")]
     initial_advertise_peer_urls: Option<String>,
-    /// Add this to the revision, so that it does not go back for clients such as Kubernetes
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    bump_revision: u64,
+    /// Add this to the revision, so that clients never see one twice; 0 keeps the revision and the
+    /// history [default: 1000000000]
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
     /// Compact all earlier revisions, so that watchers read the keys again; goes with
     /// --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
-    #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
-    mark_compacted: bool,
+    #[arg(value_name = "BOOL", default_missing_value = "true")]
+    mark_compacted: Option<bool>,
     /// Accept a missing or wrong checksum, as in a file from the data directory of an etcd
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
@@ -72,9 +80,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(args: Args) -> Result<()> {
-    if args.mark_compacted != (args.bump_revision > 0) {
-        refuse!("give both --bump-revision, above 0, and --mark-compacted, or neither");
-    }
+    let revision_bump = choose_bump(args.bump_revision, args.mark_compacted)?;
     let config = node_config(&args)?;
     let home = match &args.node_home {
         Some(dir) => NodeHome::new(dir).with_data(&config.data_dir),
@@ -83,7 +89,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let options = RestoreOptions {
         skips_checksum: args.skip_hash_check,
         drops_auth: args.drop_auth,
-        revision_bump: args.bump_revision,
+        revision_bump,
         layout: args.layout,
     };
     let file = InputFile::open(&args.file, "restoring", if args.skip_hash_check { 1 } else { 2 })?;
@@ -101,6 +107,12 @@ pub(super) async fn run(args: Args) -> Result<()> {
     warn_of_omissions(&summary, args.drop_auth);
     let (dir, leases) = (&config.data_dir, summary.leases.len());
     println!("Restored revision {revision} to {dir} (keys: {key_count}, leases: {leases}).");
+    if revision_bump > 0 {
+        println!(
+            "The file has revision {}. It was raised, and the history compacted, so that watchers read again.",
+            summary.revision
+        );
+    }
     if summary.auth.is_enabled && !args.drop_auth {
         println!("Authentication is enabled, with the users and passwords of the snapshot.");
     }
@@ -108,6 +120,19 @@ pub(super) async fn run(args: Args) -> Result<()> {
     println!("Start it with these flags, and those for its client URLs:");
     println!("  {}", start_command(&config, args.node_home.as_deref()));
     Ok(())
+}
+
+/// A bump always compacts, so the two flags have to agree, as they do in etcdutl.
+fn choose_bump(written: Option<u64>, marks_compacted: Option<bool>) -> Result<u64, BadInput> {
+    match (written, marks_compacted) {
+        (None, None | Some(true)) => Ok(DEFAULT_REVISION_BUMP),
+        (Some(0), None | Some(false)) => Ok(0),
+        (Some(bump @ 1..), Some(true)) => Ok(bump),
+        _ => refuse!(
+            "give --bump-revision, above 0, with --mark-compacted; or only --bump-revision 0, which keeps \
+             the revision and the history"
+        ),
+    }
 }
 
 /// Reads the flags as `quorate node` does, so that both have the same checks and defaults.

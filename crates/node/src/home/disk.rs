@@ -22,7 +22,7 @@ use crate::wal::WalError;
 
 /// The name of the copy of the stamp in the data directory. The copy shows whose data this is, also
 /// if the data was moved here from elsewhere. etcd ignores files that it does not know.
-pub(super) const STAMP_COPY_FILE: &str = "quorate-stamp.json";
+pub(crate) const STAMP_COPY_FILE: &str = "quorate-stamp.json";
 
 /// Data that could be a copy of another node's. The stamp, a file in the node's home that says
 /// whose data it has, does not prove the contrary: it is missing, for example because only the data
@@ -57,6 +57,9 @@ impl NodeHome {
     }
 
     fn read_disk(&self) -> Result<Disk, HomeError> {
+        if let Err(why) = crate::restore::check_finished(&self.data) {
+            return Ok(Disk::Foreign(why));
+        }
         if crate::import::is_interrupted(self) {
             let why =
                 "an import of etcd's data is not complete; start the node, which completes it";
@@ -81,13 +84,6 @@ impl NodeHome {
                 return Ok(Disk::Foreign(format!(
                     "{} has only the guard against etcd, and lacks the data, which is in member/quorate or \
                      in `log` and `store`",
-                    data.display()
-                )));
-            }
-            Ok(None) if data.join(crate::restore::TEMPORARY_HOME).exists() => {
-                return Ok(Disk::Foreign(format!(
-                    "{} holds a part of a snapshot, because `quorate snapshot restore` has not \
-                     finished (if it was killed, delete the directory and repeat it)",
                     data.display()
                 )));
             }

@@ -113,6 +113,7 @@ pub(crate) fn check_member_dir_movable(data: &Path) -> Result<(), String> {
 
 /// Refuses a data directory of which it is not known where the data is.
 pub(crate) fn check_layout(data: &Path) -> io::Result<()> {
+    crate::restore::check_finished(data).map_err(io::Error::other)?;
     if super::conversion::is_interrupted(data) {
         return Err(io::Error::other(
             "a conversion of its layout is not complete; repeat `quorate convert`, or start the member",

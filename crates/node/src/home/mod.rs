@@ -52,7 +52,7 @@ pub use aside::SetAside;
 pub(super) use aside::move_engine_files;
 pub use conversion::ConversionError;
 pub use disk::UnverifiedData;
-pub(super) use disk::has_stamp_of;
+pub(super) use disk::{STAMP_COPY_FILE, has_stamp_of};
 pub(super) use durable_file::sync_dir;
 pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
 pub(super) use guard::{find_missing_guards, has_guard, write_guard};
