@@ -22,6 +22,13 @@ pub(crate) fn own_program(arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> C
     command
 }
 
+/// Another program, which gets SIGTERM when the thread that starts it ends, even by SIGKILL.
+pub(crate) fn bound_program(program: impl AsRef<OsStr>) -> Command {
+    let mut command = own_program(["bound-child", &std::process::id().to_string(), "--"]);
+    command.arg(program);
+    command
+}
+
 /// In the shell, these may be meant for another cluster, a user who is not root, or another store,
 /// which would get the requests that are signed with this store's credentials.
 const IGNORED_VARIABLES: [&str; 9] = [
@@ -103,7 +110,7 @@ impl Home {
         };
         let pinned = spec.external.as_ref().map(|it| it.cluster_id.clone());
         variables.extend(pinned.map(|it| ("QUORATE_BACKUP_PINNED_CLUSTER", it)));
-        // As an option, the store takes precedence over --home, so the command does not run a third time.
+        // With a store as its option, the command does not run a third time.
         let store = variables.remove("QUORATE_BACKUP_STORE").unwrap_or_default();
         let end_of_options = arguments.iter().position(|it| it == "--").unwrap_or(arguments.len());
         arguments.insert(end_of_options, format!("--store={store}").into());

@@ -68,7 +68,7 @@ impl Members {
 }
 
 impl Home {
-    async fn members(&self, timeout: Duration) -> Result<Members> {
+    pub(super) async fn members(&self, timeout: Duration) -> Result<Members> {
         let mut observer = Observer::open(&self.files, &self.record)?;
         let urls: Vec<_> = match self.intent {
             Intent::Read => {

@@ -3,6 +3,7 @@
 //! ```text
 //! flags ──> Selector ──> Cluster::open ──> Cluster ── report, pages      its state
 //!                                                  ├─ members            clients for root, with their tunnels
+//!                                                  ├─ etcdctl_access     the same for another program
 //!                                                  ├─ backup_command     its store and key
 //!                                                  ├─ agents             a new spec for all hosts
 //!                                                  └─ replace, survey, … work for its reconciler
@@ -17,6 +18,7 @@ mod agents;
 mod authority;
 mod backups;
 mod error;
+mod etcdctl;
 mod external;
 pub(crate) mod homes;
 mod kubernetes;
@@ -34,7 +36,7 @@ mod stop;
 
 use quorate_client::Credentials;
 
-pub(crate) use self::backups::{BackupCall, OWN_PROGRAM, own_program};
+pub(crate) use self::backups::{BackupCall, OWN_PROGRAM, bound_program, own_program};
 pub(crate) use self::error::{AccessError, refuse};
 use self::error::{Result, Unsupported, bail, causing};
 use self::kubernetes::Resource;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use quorate_client::Credentials;
 
 use super::{Endpoints, KubeOptions};
+use crate::local::home::ClusterHome;
 
 /// The cluster that a command is meant for.
 pub(crate) enum Selector {
@@ -20,10 +21,16 @@ pub(crate) enum Selector {
 /// Names a home. Without either field, the home is looked for from the current directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HomeSelector {
-    /// `--home`, which takes precedence.
+    /// `--home`. If `file` is given too, it has to describe the cluster in this home.
     pub(crate) dir: Option<PathBuf>,
     /// `--file`, the cluster file that `quorate up` was started with.
     pub(crate) file: Option<PathBuf>,
+}
+
+impl HomeSelector {
+    pub(crate) fn of(home: &ClusterHome) -> HomeSelector {
+        HomeSelector { dir: Some(home.dir().to_owned()), file: None }
+    }
 }
 
 impl From<HomeSelector> for Selector {

@@ -66,7 +66,7 @@ impl Stop {
         let invocation = home.last_invocation();
         if self.deletes_data {
             let file = invocation.and_then(|it| it.file).filter(|_| is_host_home(&home));
-            std::fs::remove_dir_all(home.dir()).map_err(causing(format!("cannot delete {dir}")))?;
+            let left = home.delete_own_files()?;
             if let Some(mark) = file.map(|it| Mark::beside(&it, &record_file.name).path())
                 && mark.exists()
             {
@@ -74,7 +74,14 @@ impl Stop {
                     .map_err(causing(format!("cannot delete {}", mark.display())))?;
             }
             home_hints::remove_hint(home.dir());
-            tell!("{dir} is deleted");
+            if left.is_empty() {
+                tell!("{dir} is deleted");
+            } else {
+                tell!(
+                    "the cluster in {dir} is deleted; other files stay there: {}",
+                    left.join(", ")
+                );
+            }
             self.remains.iter().for_each(|line| tell!("{line}"));
         } else if is_care_home(&home) {
             tell!("no agent runs here; the members are left as they are");

@@ -2,9 +2,9 @@
 //!
 //! The structs that follow a command in [`On`] have no doc comments, which would replace its help.
 
-use super::known_clusters;
 use super::login_args::LoginArgs;
 use super::prelude::*;
+use crate::access::homes::unnamed::{self, Unnamed};
 use crate::access::{HomeSelector, KUBEADM_MANIFEST, Selector};
 
 /// The option `--home` of commands that read a cluster file.
@@ -43,7 +43,7 @@ pub(crate) struct ClusterArg {
     /// that of this host's agent]
     #[arg(long, value_name = "DIR")]
     home: Option<PathBuf>,
-    /// The cluster file that `quorate up` was started with; names the cluster instead of --home
+    /// The cluster file that `quorate up` was started with; names the cluster instead of --home, or has to agree with it
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -127,7 +127,8 @@ impl KubeadmArg {
 pub(super) struct AnyClusterArgs {
     #[command(flatten)]
     cluster: ClusterArg,
-    /// Client URLs of any etcd, 3.4 to 3.7; its other members are found [default: ETCDCTL_ENDPOINTS]
+    /// Client URLs of any etcd, 3.4 to 3.7 [default: the cluster of this directory, else
+    /// ETCDCTL_ENDPOINTS, else that of this host]
     // clap would take the variable for a conflict with the options that are meant to override it.
     #[arg(long, value_name = "URL,...", value_delimiter = ',', conflicts_with_all = ["home", "file"])]
     #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
@@ -138,41 +139,43 @@ pub(super) struct AnyClusterArgs {
     login: LoginArgs,
 }
 
-/// If no option names a cluster, that of this machine is taken, and else `ETCDCTL_ENDPOINTS`.
+/// For a command that shows what a reconciler knows too, and so prefers a home to endpoints of the same cluster.
 impl NamesCluster for AnyClusterArgs {
     fn to_selector(&self) -> Result<Selector> {
-        let default = || find_endpoint_variable().filter(|_| known_clusters::find_all().is_empty());
-        self.select_endpoints(default)?.map_or_else(|| self.cluster.to_selector(), Ok)
+        if let Some(selector) = self.select_named()? {
+            return Ok(selector);
+        }
+        match unnamed::find_cluster(Intent::Read, false)? {
+            Unnamed::Home(home) | Unnamed::Endpoints(_, Some(home)) => {
+                Ok(HomeSelector::of(&home).into())
+            }
+            Unnamed::Endpoints(urls, None) => self.login.select(&urls),
+        }
     }
 }
 
 impl AnyClusterArgs {
-    /// Prefers `ETCDCTL_ENDPOINTS` to the cluster of this machine, and has etcdctl's default.
-    pub(super) fn to_selector_as_etcdctl(&self) -> Result<Selector> {
-        let local =
-            || known_clusters::find_all().is_empty().then(|| vec!["127.0.0.1:2379".to_owned()]);
-        match self.select_endpoints(|| find_endpoint_variable().or_else(local))? {
-            Some(selector) => Ok(selector),
-            None => Ok(Selector::Home(self.cluster.to_home(), self.login.credentials()?)),
-        }
+    /// For a command that calls the members as etcdctl would: with its user, and with its default endpoint.
+    pub(super) fn to_selector_as_etcdctl(&self, intent: Intent) -> Result<Selector> {
+        let home = match self.select_named()? {
+            Some(Selector::Home(home, _)) => home,
+            Some(selector) => return Ok(selector),
+            None => match unnamed::find_cluster(intent, true)? {
+                Unnamed::Home(home) => HomeSelector::of(&home),
+                Unnamed::Endpoints(urls, _) => return self.login.select(&urls),
+            },
+        };
+        Ok(Selector::Home(home, self.login.credentials()?))
     }
 
-    /// `None` if a home is meant.
-    fn select_endpoints(
-        &self,
-        default: impl Fn() -> Option<Vec<String>>,
-    ) -> Result<Option<Selector>> {
-        match self.kubeadm.to_selector(!self.endpoints.is_empty())? {
-            None if !self.endpoints.is_empty() => self.login.select(&self.endpoints).map(Some),
-            None if !self.cluster.is_given() => {
-                default().map(|it| self.login.select(&it)).transpose()
-            }
-            kubeadm => Ok(kubeadm),
+    /// `None` if no option names a cluster.
+    fn select_named(&self) -> Result<Option<Selector>> {
+        if let Some(kubeadm) = self.kubeadm.to_selector(!self.endpoints.is_empty())? {
+            return Ok(Some(kubeadm));
         }
+        if !self.endpoints.is_empty() {
+            return self.login.select(&self.endpoints).map(Some);
+        }
+        Ok(self.cluster.is_given().then(|| self.cluster.to_home().into()))
     }
-}
-
-pub(super) fn find_endpoint_variable() -> Option<Vec<String>> {
-    let urls = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty())?;
-    Some(urls.split(',').map(str::to_owned).collect())
 }

@@ -2,11 +2,13 @@
 //! operator uses it to bring the program into containers that have only an etcd image.
 
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 
 use super::prelude::*;
 use crate::access::OWN_PROGRAM;
+
+const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 /// Copy this program to an executable file
 ///
@@ -14,7 +16,7 @@ use crate::access::OWN_PROGRAM;
 /// etcd image runs it as `quorate node --exec etcd`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The file to write; an existing one is replaced
+    /// The file to write; an existing program is replaced
     dest: PathBuf,
 }
 
@@ -23,6 +25,14 @@ pub(crate) fn run(Args { dest }: Args) -> Result<()> {
     if dest.file_name().is_none() || dest.is_dir() {
         refuse!("{shown}: is a directory; name the file to be made in it");
     }
+    let mut magic = Vec::new();
+    if let Ok(file) = File::open(&dest) {
+        file.take(ELF_MAGIC.len() as u64).read_to_end(&mut magic)?;
+    }
+    if !ELF_MAGIC.starts_with(&magic) {
+        refuse!("{shown} exists and is no program; name another file");
+    }
+
     copy_to(&dest).with_context(|| format!("cannot copy this program to {shown}"))
 }
 

@@ -7,8 +7,9 @@ use crate::access::Stop;
 
 /// Stop the members of a cluster; their data stays
 ///
-/// A running `quorate up` of the same cluster is asked to stop first. With --delete-data the whole
-/// home is deleted afterwards, with the data of all members and the data that was set aside.
+/// A running `quorate up` of the same cluster is asked to stop first. With --delete-data the
+/// home is deleted afterwards, with the data of all members and the data that was set aside. Files that
+/// Quorate has not written stay.
 ///
 /// On one of several hosts, this concerns the agent, the node and the data of this host only.
 #[derive(clap::Args)]

@@ -123,7 +123,8 @@ pub(super) fn describe(
 impl CareArgs {
     fn external_spec(&self) -> Result<ExternalSpec> {
         let given = Some(self.endpoints.clone()).filter(|it| !it.is_empty());
-        let Some(urls) = given.or_else(super::cluster_args::find_endpoint_variable) else {
+        let Some(urls) = given.or_else(crate::access::homes::unnamed::read_endpoints_variable)
+        else {
             refuse!("--care needs --endpoints, or `quorate init kubeadm`");
         };
         let endpoints = Endpoints::new(self.tls.endpoint_urls(&urls)?, self.tls.load()?, None);

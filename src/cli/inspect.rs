@@ -232,6 +232,9 @@ pub(super) fn node_homes(
         });
     }
     let path = std::path::absolute(path)?;
+    if cluster.is_given() {
+        check_is_of_cluster(&path, cluster.to_home().find_cluster(intent)?.0.dir())?;
+    }
     if path.join("cluster.json").exists() {
         return Ok(nodes_in(&path));
     }
@@ -247,6 +250,22 @@ pub(super) fn node_homes(
     };
     let named = if home.is_inside_data() { home.data_dir() } else { home.dir().to_owned() };
     Ok(vec![(node_name_from_path(&named), home)])
+}
+
+/// Refuses a path that is neither in this cluster's home, nor the data of one of its nodes.
+fn check_is_of_cluster(path: &Path, cluster_home: &Path) -> Result<()> {
+    let found = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let data_dirs = nodes_in(cluster_home).into_iter().map(|(_, home)| home.data_dir());
+    let mut own_dirs =
+        data_dirs.chain([cluster_home.to_owned()]).flat_map(|dir| dir.canonicalize());
+    if own_dirs.any(|dir| found.starts_with(dir)) {
+        return Ok(());
+    }
+    refuse!(
+        "{} does not belong to the cluster in {}; give only the path, or a node's name in its place",
+        path.display(),
+        cluster_home.display()
+    )
 }
 
 /// All nodes that have their homes in the home of this cluster, sorted by name.

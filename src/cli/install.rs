@@ -109,5 +109,6 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     }
     install::restart_agent(&home)?;
     println!("{agent} runs; see `quorate status` and `journalctl -u quorate`");
+    println!("once the cluster is ready, use it with: quorate etcdctl -- endpoint health");
     Ok(ExitCode::SUCCESS)
 }

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use super::kubectl_status::print_clusters;
 use super::moves::{hand_over, promote};
 use super::prelude::*;
-use super::{backup, cert, print, recover, replace, rotate_ca, snapshot, status, top, ui};
+use super::{backup, cert, etcdctl, print, recover, replace, rotate_ca, snapshot, status, top, ui};
 use crate::access::{KubeOptions, Kubernetes, Selector, current_activity};
 
 /// Show, repair and back up clusters in Kubernetes
@@ -101,6 +101,18 @@ plugin_commands! {
     /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed
     /// · 4 no quorum answers
     Status(Status),
+    /// Run your etcdctl against a cluster, through tunnels to its pods
+    ///
+    /// Everything after -- goes to the etcdctl on the PATH, which acts as the user root. Input, output,
+    /// Ctrl-C and the exit code are those of etcdctl. Root's key stays in memory, and the tunnels end with the
+    /// command. To act as another user, give etcdctl's --user, or --cert and --key.
+    ///
+    /// This needs the permission to forward ports to the pods and, with TLS, to read the Secret NAME-root.
+    #[command(after_help = "Examples:
+  kubectl quorate etcdctl demo -- put greeting hello
+  kubectl quorate etcdctl demo -n db -- endpoint status -w table
+  kubectl quorate etcdctl demo --node demo-1 -- get greeting --consistency=s")]
+    Etcdctl(Named<etcdctl::Args>),
     /// Show what fills a cluster, and who loads it
     ///
     /// As `quorate top`. This needs the permission to forward ports to the pods and, with TLS, to read the Secret NAME-root.

@@ -16,6 +16,7 @@ mod aside;
 mod ask;
 mod backup;
 mod bench;
+mod bound_child;
 mod cert;
 mod check_certs;
 mod cluster_args;
@@ -27,6 +28,7 @@ mod crd;
 mod create_ca;
 mod down;
 mod etcd;
+mod etcdctl;
 mod given_options;
 mod help;
 mod init;
@@ -105,6 +107,7 @@ struct Failure(u8, String);
     quorate init                    write a first cluster.yaml, with comments\n  \
     quorate up -f cluster.yaml      the cluster a file describes\n  \
     quorate status                  its state and the next step\n  \
+    quorate etcdctl -- put a b      your etcdctl, with the cluster's certificates\n  \
     quorate ui                      the same, live in a browser"
 )]
 struct Cli {
@@ -142,7 +145,7 @@ macro_rules! commands {
 }
 
 commands! {
-    "Run a cluster" { Init: init, Up: up, Plan: plan, Down: down }
+    "Run a cluster" { Init: init, Up: up, Etcdctl: etcdctl on ClusterArg, Plan: plan, Down: down }
     "See its state" { Status: status on AnyClusterArgs, Top: top, Ui: ui on AnyClusterArgs, List: list }
     "On several hosts" { Install: install, Apply: apply on HostHomeArg }
     "On Kubernetes" { Operator: operator, Kubectl: kubectl, Crd: crd }
@@ -160,6 +163,7 @@ commands! {
         #[command(subcommand)] Bench: bench,
         Completions: completions,
         #[command(hide = true)] AsMember: as_member,
+        #[command(hide = true)] BoundChild: bound_child,
         #[command(hide = true)] CopySelf: copy_self,
         #[command(hide = true)] ManPages: man_pages,
     }
@@ -251,6 +255,9 @@ fn to_failure(error: anyhow::Error) -> Failure {
         }
         (.., Some(RunError::Home(it @ ClusterHomeError::Held { .. }))) => {
             Failure(EXIT_HOME_LOCKED, it.to_string())
+        }
+        (.., Some(RunError::Home(occupied @ ClusterHomeError::Occupied { .. }))) => {
+            Failure(EXIT_BAD_INPUT, occupied.to_string())
         }
         _ => error.downcast().unwrap_or_else(|it| Failure(1, format!("{it:#}"))),
     }

@@ -2,7 +2,8 @@
 //! file, for users who start the members themselves.
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 
 use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
@@ -110,6 +111,9 @@ pub(crate) fn run(args: Args) -> Result<()> {
             print!("{}", texts.join("\n"));
         }
         (Some(dir), all, _) => {
+            for (node, extension, text) in all {
+                check_replaceable(&dir.join(format!("{node}.{extension}")), text)?;
+            }
             std::fs::create_dir_all(dir)
                 .with_context(|| format!("cannot make the directory {}", dir.display()))?;
             for (node, extension, text) in all {
@@ -123,4 +127,24 @@ pub(crate) fn run(args: Args) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Only an empty file is replaced, or one that begins as `text` does, because this command has written that.
+fn check_replaceable(path: &Path, text: &str) -> Result<()> {
+    let Ok(found) = path.symlink_metadata() else { return Ok(()) };
+    let shown = path.display();
+
+    if found.is_file() {
+        let first_line = text.lines().next().unwrap_or_default();
+        let mut beginning = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(first_line.len() as u64).read_to_end(&mut beginning))
+            .with_context(|| format!("cannot read {shown}"))?;
+        if beginning.is_empty() || beginning == first_line.as_bytes() {
+            return Ok(());
+        }
+    }
+    refuse!(
+        "{shown} exists, and was not written by `quorate render`; move it away, or choose another --out"
+    )
 }

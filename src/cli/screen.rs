@@ -18,6 +18,7 @@ use quorate_plan::Step;
 use quorate_plan::report::{Platform, ProblemView, Report, ServiceStatus, client_endpoints};
 use quorate_reconcile::{Outcome, Turn};
 
+use super::next_command::command_for_home;
 use super::prelude::*;
 use super::{cert, view};
 use crate::access::{MemberView, member_views};
@@ -180,6 +181,8 @@ impl Screen {
                 if !self.is_ready_announced && turn.report.is_ready() {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(turn.report.counts, members));
+                    let etcdctl = command_for_home(&self.home, "etcdctl");
+                    self.print_event(&format!("use it with: {etcdctl} -- endpoint health"));
                     self.redraw(Some(&self.export_line()));
                 }
                 "done".clone_into(&mut self.last_event);

@@ -130,28 +130,8 @@ async fn open<'a>(
 /// Deletes the files that an agent has written into an unused home, and the home if it is then
 /// empty.
 fn discard_unused_home(home: &ClusterHome) -> Result<(), RunError> {
-    for name in [
-        last_spec::FILE_NAME,
-        "cluster.json",
-        "host.json",
-        "tls.json",
-        "auth.json",
-        "steps.json",
-        "up.json",
-        "up.lock",
-    ] {
-        let path = home.dir().join(name);
-        if path.exists() {
-            std::fs::remove_file(path)?;
-        }
-    }
-    let certificates = home.dir().join("tls");
-    if certificates.exists() {
-        std::fs::remove_dir_all(certificates)?;
-    }
+    home.delete_files_beside_nodes()?;
     home_hints::remove_hint(home.dir());
-    // The directory stays if it is a mount point or has other files.
-    let _ = std::fs::remove_dir(home.dir());
     Ok(())
 }
 

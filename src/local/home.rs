@@ -6,6 +6,7 @@
 //! HOME/up.lock           locked by the one `quorate up` that may change this home
 //! HOME/up.json           what that `up` is doing, for `quorate status`
 //! HOME/up.requests/NODE  a request to replace NODE's member, until `up` has recorded it
+//! HOME/.gitignore        keeps git away from the keys; `own_files` has the names of all files
 //! HOME/NODE/             the home of one node (see node::home)
 //! ```
 
@@ -54,6 +55,12 @@ pub enum ClusterHomeError {
         path: PathBuf,
         /// The version of that format.
         found: u32,
+    },
+    /// The directory for a new home has a file of the user, which Quorate would replace.
+    #[error("{} exists, and a cluster's home needs that name; choose another directory with --home", path.display())]
+    Occupied {
+        /// The user's file.
+        path: PathBuf,
     },
     /// Another `quorate up` has locked this home; stop it first, or let it do the work.
     #[error("{} is held by another `quorate up`{}", home.display(), holder_text(*holder))]
@@ -225,9 +232,12 @@ impl ClusterHome {
     ///
     /// # Errors
     ///
-    /// [`ClusterHomeError::Io`].
+    /// [`ClusterHomeError::Io`], [`ClusterHomeError::Occupied`].
     pub fn create(&self) -> Result<(), ClusterHomeError> {
-        create_dirs(&self.dir).map_err(io_error("create", &self.dir))
+        self.check_no_file_in_the_way()?;
+        create_dirs(&self.dir).map_err(io_error("create", &self.dir))?;
+        self.hide_from_git(std::iter::empty());
+        Ok(())
     }
 
     /// Reads `cluster.json`; `None` if there is no such file.

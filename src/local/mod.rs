@@ -21,6 +21,7 @@ pub(crate) mod member_user;
 pub mod network;
 pub(crate) mod null_fields;
 mod observe;
+mod own_files;
 pub(crate) mod process;
 pub mod process_discovery;
 mod restore;

@@ -279,13 +279,22 @@ impl ClusterClient {
         self.read_bundles(cluster, vec![BundleName::Ca, BundleName::Root]).await
     }
 
+    /// Reads the Secret with root's certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn read_root_bundle(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
+        self.read_bundles(cluster, vec![BundleName::Root]).await
+    }
+
     /// The certificate with which a cluster's members are called as root.
     ///
     /// # Errors
     ///
     /// [`ClusterClientError::Api`], [`ClusterClientError::Certificate`].
     pub async fn root_tls(&self, cluster: &str) -> Result<Tls, ClusterClientError> {
-        let bundles = self.read_bundles(cluster, vec![BundleName::Root]).await?;
+        let bundles = self.read_root_bundle(cluster).await?;
         Ok(bundles.connector(&Purpose::Root, Some(shared_server_name(cluster, &self.namespace)))?)
     }
 

@@ -64,6 +64,8 @@ impl Etcd {
 fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.arg("bench").args(args).env_remove("ETCDCTL_ENDPOINTS");
+    // The checkout may have a cluster of its own, from `make try`.
+    command.current_dir(env!("CARGO_TARGET_TMPDIR"));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

@@ -37,9 +37,10 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 32] = [
+const PRINTS: [(&str, &[&str]); 33] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
+    ("etcdctl", &["--help"]),
     ("list", &[]),
     ("ui", &["--help"]),
     ("plan", &["-f", "cluster.yaml"]),

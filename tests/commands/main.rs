@@ -7,3 +7,5 @@ mod install;
 mod plugin;
 mod render;
 mod render_real_etcd;
+mod snapshot;
+mod targets;

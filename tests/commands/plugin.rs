@@ -7,11 +7,15 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorate::operator::status::ClusterStatus;
-use quorate_testkit::process::Ran;
+use quorate_testkit::cluster::SOON;
+use quorate_testkit::process::{Process, Ran};
+use quorate_testkit::wait::eventually;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -102,11 +106,16 @@ impl Desk {
         Desk { dir, test, prod }
     }
 
-    fn run(&self, line: &str, variables: &[(&str, &str)]) -> Ran {
+    fn command(&self, line: &str, variables: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.env_clear().env("PATH", self.dir.path()).env("KUBECONFIG", "missing:config");
         command.envs(variables.iter().copied()).current_dir(&self.dir).stdin(Stdio::null());
-        let output = command.arg("kubectl").args(line.split(' ')).output().unwrap();
+        command.arg("kubectl").args(line.split(' '));
+        command
+    }
+
+    fn run(&self, line: &str, variables: &[(&str, &str)]) -> Ran {
+        let output = self.command(line, variables).output().unwrap();
         let [stdout, stderr] =
             [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
         Ran { code: output.status.code(), stdout, stderr }
@@ -191,4 +200,39 @@ fn a_backup_command_has_the_exit_code_of_the_pod_and_keeps_no_broken_file() {
     let ran = desk.run("backup export demo a.db", &[]);
     assert!(ran.code == Some(1) && ran.stderr.contains("has not arrived intact"), "{ran:#?}");
     assert_eq!(fs::read_dir(&desk.dir).unwrap().count(), 2, "a file is left");
+}
+
+#[test]
+fn the_tunnel_of_etcdctl_outlasts_ctrl_c_and_ends_with_the_command_even_if_that_is_killed() {
+    let desk = Desk::new();
+    let tunnel = "#!/bin/sh\necho $$ >tunnel; echo 'Forwarding from 127.0.0.1:1 -> 2379'; exec /bin/sleep 300";
+    let etcdctl = r#"#!/bin/sh
+        trap 'trap "" INT; /bin/sleep 0.2; read tunnel <tunnel; kill -0 $tunnel && exit 7' INT
+        echo "$$ $ETCDCTL_ENDPOINTS $*"
+        while :; do /bin/sleep 0.1; done"#;
+    for (name, script) in [("kubectl", tunnel), ("etcdctl", etcdctl)] {
+        fs::write(desk.dir.path().join(name), script).unwrap();
+        fs::set_permissions(desk.dir.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    for (signal, code) in [(Signal::INT, Some(7)), (Signal::TERM, Some(143)), (Signal::KILL, None)]
+    {
+        let mut command = desk.command("etcdctl demo -- endpoint status --cluster -n", &[]);
+        let mut plugin = command.process_group(0).stdout(Stdio::piped()).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(plugin.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let (etcdctl, call) = line.split_once(' ').unwrap();
+        assert_eq!(call, "http://127.0.0.1:1 endpoint status -n\n");
+        let tunnel = fs::read_to_string(desk.dir.path().join("tunnel")).unwrap();
+        let children =
+            [etcdctl, tunnel.trim()].map(|pid| Process::of(pid.parse().unwrap()).unwrap());
+
+        // A terminal sends Ctrl-C to the whole group.
+        let send = if signal == Signal::INT { kill_process_group } else { kill_process };
+        send(Pid::from_child(&plugin), signal).unwrap();
+        assert_eq!(plugin.wait().unwrap().code(), code);
+        eventually("the end of etcdctl and its tunnel", SOON, || {
+            if children.iter().any(|child| child.is_alive()) { Err("one runs") } else { Ok(()) }
+        });
+    }
 }

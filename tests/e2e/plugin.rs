@@ -6,7 +6,7 @@ use std::process::Stdio;
 use quorate_testkit::commands::{HISTORY, Reach, check_column};
 use quorate_testkit::process::Ran;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy, copy_bidirectional, sink};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
@@ -25,22 +25,16 @@ async fn make_with_backups(it: &Scenario, store: Value) {
     is_proven(it).await;
 }
 
-/// Runs commands of etcdctl as root, as an application would, and returns what the last one has printed.
-async fn etcdctl(it: &Scenario, commands: &[&str]) -> String {
-    let mut tunnel = Command::new("kubectl");
-    tunnel.args(["port-forward", "--address=127.0.0.1", "-n", &it.namespace]);
-    tunnel.args([&format!("service/{CLUSTER}-client"), ":2379"]);
-    let (dir, mut printed) = (tempfile::tempdir().unwrap(), String::new());
-    let variables = said(it, &["cert", CLUSTER, "root", "--out", dir.path().to_str().unwrap()]);
+/// Runs commands of etcdctl through the plugin, and returns what the last one has printed.
+fn etcdctl(it: &Scenario, commands: &[&str]) -> String {
+    let mut printed = String::new();
     for command in commands {
-        // kubectl ends a tunnel when a client resets its connection, so each command gets a new one.
-        let mut tunnel = tunnel.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-        let (mut output, mut line) = (BufReader::new(tunnel.stdout.take().unwrap()), String::new());
-        output.read_line(&mut line).await.unwrap();
-        tokio::spawn(async move { copy(&mut output, &mut sink()).await });
-        let port = line.split([' ', ':']).nth(3).expect("a port");
-        let script = format!("{variables} etcdctl --endpoints=https://localhost:{port} {command}");
-        printed = Ran::of("sh", &["-c", &script]).ok();
+        let arguments: Vec<_> = ["kubectl", "-n", &it.namespace, "etcdctl", CLUSTER, "--"]
+            .into_iter()
+            .chain(command.split(' '))
+            .collect();
+        printed =
+            Ran::with_env(PROGRAM, &arguments, &[("ETCDCTL_USER", "of-another:cluster")]).ok();
     }
     printed
 }
@@ -51,14 +45,14 @@ fn count_keys(snapshot: &Path) -> Value {
     serde_json::from_str::<Value>(&status.ok()).unwrap()["totalKey"].clone()
 }
 
-async fn delete_and_undelete(it: &Scenario) {
-    etcdctl(it, &["put /app/a first", "put /app/b second", "put /other x", "del --prefix /app/"])
-        .await;
+fn delete_and_undelete(it: &Scenario) {
+    etcdctl(it, &["put /app/a first", "put /app/b second", "put /other x", "del --prefix /app/"]);
+    assert_eq!(etcdctl(it, &["endpoint status --cluster"]).lines().count(), 3);
     let undelete = ["backup", "undelete", CLUSTER, "--prefix", "/app/"];
     assert!(said(it, &undelete).contains("Would write 2 keys"));
-    assert_eq!(etcdctl(it, &["get --prefix /app/"]).await, "");
+    assert_eq!(etcdctl(it, &["get --prefix /app/"]), "");
     assert!(said(it, &[&undelete[..], &["--put"]].concat()).contains("Wrote 2 keys"));
-    assert_eq!(etcdctl(it, &["get --prefix /app/"]).await, "/app/a\nfirst\n/app/b\nsecond\n");
+    assert_eq!(etcdctl(it, &["get --prefix /app/"]), "/app/a\nfirst\n/app/b\nsecond\n");
 
     let refused = plugin(it, &["backup", "undelete", CLUSTER, "--prefix", "/never/"]);
     let errors = String::from_utf8_lossy(&refused.stderr);
@@ -74,7 +68,7 @@ async fn the_plugin_alone_brings_back_a_deleted_prefix_from_s3() {
     scenario("undelete-s3", async |it| {
         let Some(store) = start_s3(it).await else { return };
         make_with_backups(it, store).await;
-        delete_and_undelete(it).await;
+        delete_and_undelete(it);
     })
     .await;
 }
@@ -84,7 +78,7 @@ async fn the_plugin_alone_brings_back_a_deleted_prefix_from_a_claim_and_follows_
     scenario("undelete-claim", async |it| {
         create_key(it, "key").await;
         make_with_backups(it, create_claim(it, "1Gi").await).await;
-        delete_and_undelete(it).await;
+        delete_and_undelete(it);
         works_through_the_proxy_of_another_context(it).await;
     })
     .await;
@@ -148,7 +142,7 @@ async fn each_command_does_in_kubernetes_what_the_manual_says() {
         create_key(it, "key").await;
         make_with_backups(it, create_claim(it, "1Gi").await).await;
         it.settles(3, seconds(120)).await;
-        etcdctl(it, &HISTORY.map(|it| it.0)).await;
+        etcdctl(it, &HISTORY.map(|it| it.0));
         let dir = tempfile::tempdir().unwrap();
         check_column(&Reach {
             column: "Kubernetes",

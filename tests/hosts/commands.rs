@@ -54,7 +54,6 @@ fn each_command_does_on_a_host_what_the_manual_says(engine: Engine) {
         let (program, home) = (program.display(), home.display());
         let line = |command: &str| match command {
             "plan" => format!("{program} plan -f {home}/spec.yaml"),
-            "snapshot save" => format!("{program} snapshot save --home {home}"),
             _ => format!("{program} {command}"),
         };
         let shell = |line: &str| here.run(Path::new("sh"), &["-c", line]);

@@ -151,7 +151,9 @@ fn copied(cluster: &Cluster) -> PathBuf {
 fn the_program_copies_itself_over_what_is_there_and_says_what_is_in_the_way() {
     let cluster = Cluster::of(Engine::Embedded, 1);
     let program = cluster.dir().join("quorate");
-    fs::write(&program, "something old").unwrap();
+    fs::write(&program, "a key").unwrap();
+    assert_eq!(quorate(&["copy-self", program.to_str().unwrap()]).0, 2);
+    fs::write(&program, "\x7fELF, but old").unwrap();
     for _ in 0..2 {
         copied(&cluster);
         let mode = fs::metadata(&program).unwrap().permissions().mode();

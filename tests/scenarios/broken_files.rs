@@ -10,7 +10,7 @@ use quorate_testkit::member::Engine;
 use quorate_testkit::wait::eventually;
 
 /// The beginnings of the names in a home, and whether a repair needs them.
-const FILES: [(&str, bool); 10] = [
+const FILES: [(&str, bool); 11] = [
     ("auth.json", false),
     ("backup", false),
     ("cluster.json", true),
@@ -21,6 +21,7 @@ const FILES: [(&str, bool); 10] = [
     ("tls", true),
     ("up.json", false),
     ("up.lock", true),
+    (".gitignore", false),
 ];
 /// A reconciler that hangs is reported after 75 s.
 const PATIENCE: Duration = Duration::from_secs(150);

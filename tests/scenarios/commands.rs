@@ -78,10 +78,11 @@ fn each_command_does_by_home_and_by_endpoints_what_the_manual_says() {
 fn a_snapshot_by_home_is_of_that_cluster_whatever_else_answers() {
     let cluster = Cluster::ready(1);
     let (home, file) = (cluster.home.path(), cluster.home.dir().join("saved.db"));
-    let save = ["snapshot", "save", text_of(&file)];
+    // The checkout may have a cluster of its own, from `make try`.
+    let save = ["--chdir=/", quorate_binary(), "snapshot", "save", text_of(&file)];
     let unused = format!("http://{}:2379", cluster.addresses.host(200));
     let in_shell = [("ETCDCTL_ENDPOINTS", unused.as_str())];
-    let run = |flags: &[&str]| Ran::with_env(quorate_binary(), &[&save, flags].concat(), &in_shell);
+    let run = |flags: &[&str]| Ran::with_env("env", &[&save, flags].concat(), &in_shell);
 
     let unnamed = run(&[]);
     assert!(unnamed.code == Some(1) && unnamed.stderr.contains("--home or -f"), "{unnamed:?}");

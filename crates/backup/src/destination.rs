@@ -66,7 +66,11 @@ impl Destination {
     }
 
     /// Fails unless the user may write every key, so that no missing right stops a run half-way.
-    pub(crate) fn require_root(&self) -> Result<()> {
+    ///
+    /// # Errors
+    ///
+    /// The user lacks the role root, or the member fails.
+    pub fn require_root(&self) -> Result<()> {
         // Only root may list the users.
         match block_on(self.client.read_accounts(&self.endpoint, |_| false)) {
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {

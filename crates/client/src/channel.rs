@@ -101,6 +101,11 @@ impl Client {
         (self.tls, self.connections) = (tls, Arc::default());
     }
 
+    /// The certificates with which it connects.
+    pub fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
     /// Makes the client log in before its first call, and again when its token is refused. Each login
     /// has a timeout of its own.
     #[must_use]

@@ -152,7 +152,8 @@ impl NodeRemains {
 
     /// A node whose member runs, and whose data is lost when it stops.
     pub fn only_in_process(node: NodeName) -> Self {
-        let data = "lost when its member stops; try `quorate snapshot save` on it first";
+        let data =
+            "lost when its member stops; try `quorate snapshot save --without-leader` on it first";
         NodeRemains::without_location(node, data)
     }
 

@@ -16,10 +16,11 @@ pub const HISTORY: [(&str, &str); 3] =
 type Probe = (&'static str, &'static str, i32, &'static str);
 
 /// In the order of the table, which ends with those that change the cluster.
-const PROBES: [Probe; 20] = [
+const PROBES: [Probe; 21] = [
     ("status", "", 0, "3 of 3 voters"),
     ("ui", "--port=0", 0, "the page is at"),
     ("plan", "", 0, ""),
+    ("etcdctl", "-- get /table/kept", 0, "/table/kept\nhere\n"),
     ("top", "--interval=100ms /table/", 0, "/table/kept"),
     ("logs", "NODE", 0, "ready to serve client requests"),
     ("cert", "alice --out DIR/alice", 0, "export ETCDCTL_"),

@@ -11,6 +11,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId};
 
@@ -45,6 +46,29 @@ pub(crate) struct KnownCluster {
     /// home was only prepared, for example by an `up` that was stopped at once.
     pub(crate) is_founded: bool,
     pub(crate) state: HomeState,
+}
+
+impl KnownCluster {
+    /// Whether `quorate up` last followed the file with this canonical path.
+    pub(super) fn was_started_with(&self, file: &Path) -> bool {
+        self.invocation.file.as_deref() == Some(file)
+    }
+
+    /// Whether a spec has this cluster's name and, as far as both have addresses, one of them.
+    pub(super) fn may_have_spec(&self, spec: &EtcdCluster) -> bool {
+        let wanted = spec.resolve(&BTreeMap::new()).ok().filter(|_| !spec.needs_ports());
+        let shares_a_url = wanted.is_none_or(|wanted| {
+            wanted.nodes.values().any(|node| self.peer_urls.contains(&node.peer_url))
+        });
+        spec.metadata.name == self.name && (self.peer_urls.is_empty() || shares_a_url)
+    }
+}
+
+/// The cluster in this home, which need not be among the `known` ones.
+pub(super) fn cluster_in(home: &ClusterHome, known: &[KnownCluster]) -> Option<KnownCluster> {
+    let path = real_path(home.dir());
+    let listed = known.iter().find(|cluster| cluster.home.dir() == path).cloned();
+    listed.or_else(|| read_cluster(path, None, Vec::new()))
 }
 
 /// What was found at the path of a home.
@@ -313,8 +337,7 @@ fn copies_of<'a>(
     known: &'a [KnownCluster],
 ) -> (Option<KnownCluster>, Vec<&'a KnownCluster>) {
     let path = real_path(home.dir());
-    let this_cluster = known.iter().find(|it| it.home.dir() == path).cloned();
-    let this_cluster = this_cluster.or_else(|| read_cluster(path.clone(), None, Vec::new()));
+    let this_cluster = cluster_in(home, known);
     let founding = this_cluster.as_ref().and_then(|it| it.founding);
     let is_copy = |it: &&KnownCluster| it.founding == founding && it.home.dir() != path;
     let copies = known.iter().filter(|_| founding.is_some()).filter(is_copy).collect();

@@ -7,6 +7,7 @@
 pub(crate) mod known_clusters;
 pub(crate) mod next_command;
 pub(crate) mod set_aside;
+pub(crate) mod unnamed;
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,6 @@ use self::known_clusters::KnownCluster;
 use self::next_command::shell_quote;
 use super::{AccessError, BadInput, HomeSelector, Intent, Result, causing, refuse};
 use crate::external::{self, is_care_home};
-use crate::hosts::is_host_home;
 use crate::local::cluster_file::{
     DEFAULT_CLUSTER_NAME, LoadedSpec, canonical_file_path, read_spec,
 };
@@ -62,6 +62,7 @@ pub(crate) fn find_home_of_spec(
         }
     };
     known_clusters::refuse_copied_home(&home, &known, named.is_some())?;
+    refuse_file_of_other_cluster(loaded, &home, &known)?;
     Ok(home)
 }
 
@@ -90,40 +91,16 @@ impl HomeSelector {
     /// The home of the selected cluster. The directory may be missing, because a user can delete it
     /// while its members run.
     pub(super) fn find_home(&self, intent: Intent) -> Result<ClusterHome> {
-        if let Some(dir) = &self.dir {
-            return cluster_home(dir);
-        }
-        let known = known_clusters::find_all();
-        if let Some(file) = &self.file {
-            return find_home_of_file(file, &known);
-        }
-        let current_dir =
-            std::env::current_dir().map_err(causing("cannot tell the current folder"))?;
-        let homes_dir = real_path(&current_dir.join(HOMES_DIR));
-        let rules: [&dyn Fn(&KnownCluster) -> bool; 5] = [
-            &|it| it.home.dir().parent() == Some(&homes_dir),
-            &|it| it.invocation.folder.as_ref() == Some(&current_dir),
-            // The home of an agent belongs to the whole host, and not to a directory.
-            &|it| is_host_home(&it.home),
-            &|it| is_care_home(&it.home),
-            &|_| intent == Intent::Read,
-        ];
-        let mut matches =
-            rules.iter().map(|rule| known.iter().filter(|it| rule(it)).collect::<Vec<_>>());
-        let selected = matches.find(|it| !it.is_empty()).unwrap_or_default();
-        match selected.as_slice() {
-            [one] => Ok(one.home.clone()),
-            [] if known.is_empty() => refuse!(
-                "no cluster lives below ./{HOMES_DIR}: start one with `quorate up`, or name its \
-                 home with --home; `status`, `top` and `ui` also take --endpoints or --kubeadm"
-            ),
-            [] => Err(ask_for_home(
-                "no cluster belongs to this folder",
-                known.iter().map(|it| &it.home),
-            )),
-            _ => {
-                Err(ask_for_home("several clusters live here", selected.iter().map(|it| &it.home)))
+        let known = known_clusters::find_all;
+        match (&self.dir, &self.file) {
+            (Some(dir), Some(file)) => {
+                let home = cluster_home(dir)?;
+                check_file_describes(file, &home, &known())?;
+                Ok(home)
             }
+            (Some(dir), None) => cluster_home(dir),
+            (None, Some(file)) => find_home_of_file(file, &known()),
+            (None, None) => unnamed::find_home(intent, &known()),
         }
     }
 }
@@ -131,20 +108,84 @@ impl HomeSelector {
 /// The home of the cluster that was started with this file. The current directory may have another one of
 /// the same name, as when staging and production are made from one template.
 fn find_home_of_file(file: &Path, known: &[KnownCluster]) -> Result<ClusterHome> {
-    let (loaded, path) = (read_spec(Some(file))?, canonical_file_path(file));
-    let of_spec = find_home_of_spec(None, &loaded)?;
-    let has_file = |it: &&KnownCluster| it.invocation.file.as_ref() == Some(&path);
-    let started = known.iter().filter(has_file).filter(|it| it.name == loaded.spec.metadata.name);
-    let started: Vec<_> = started.map(|it| &it.home).collect();
-    // A file with addresses says itself which cluster it means.
-    if !loaded.spec.needs_ports() || started.iter().any(|it| it.dir() == real_path(of_spec.dir())) {
-        return Ok(of_spec);
+    let loaded = read_spec(Some(file))?;
+    let path = canonical_file_path(file);
+    let started = known.iter().filter(|cluster| cluster.was_started_with(&path));
+    let started: Vec<_> = started.filter(|cluster| cluster.may_have_spec(&loaded.spec)).collect();
+    if let [only] = started[..] {
+        return Ok(only.home.clone());
     }
-    match started[..] {
-        [] => Ok(of_spec),
-        [one] => Ok(one.clone()),
-        _ => Err(ask_for_home("several clusters were started with this file", started.into_iter())),
+
+    let home = find_home_of_spec(None, &loaded)?;
+    let dir = real_path(home.dir());
+    if !started.is_empty() && started.iter().all(|cluster| cluster.home.dir() != dir) {
+        let homes = started.into_iter().map(|cluster| &cluster.home);
+        return Err(ask_for_home("several clusters were started with this file", homes));
     }
+    match known_clusters::cluster_in(&home, known) {
+        Some(cluster) if !cluster.was_started_with(&path) => {
+            check_spec_describes(file, &loaded, &cluster).map(|()| home)
+        }
+        _ => Ok(home),
+    }
+}
+
+/// Refuses a file that names another cluster than the one in this home.
+fn check_file_describes(file: &Path, home: &ClusterHome, known: &[KnownCluster]) -> Result<()> {
+    let Some(cluster) = known_clusters::cluster_in(home, known) else { return Ok(()) };
+    // The cluster's own file is not read, so that an error in it does not keep `down` from working.
+    if cluster.was_started_with(&canonical_file_path(file)) {
+        return Ok(());
+    }
+
+    let loaded = read_spec(Some(file))?;
+    check_spec_describes(file, &loaded, &cluster)?;
+    refuse_file_of_other_cluster(&loaded, home, known)
+}
+
+fn check_spec_describes(
+    file: &Path,
+    loaded: &LoadedSpec<'_>,
+    cluster: &KnownCluster,
+) -> Result<()> {
+    if cluster.may_have_spec(&loaded.spec) {
+        return Ok(());
+    }
+    refuse!(
+        "{} does not describe the cluster {} in {}, because its name or its addresses differ; name \
+         the cluster that is meant with only --home, or only its own file",
+        file.display(),
+        cluster.name,
+        cluster.home.dir().display()
+    )
+}
+
+/// Refuses a file that another cluster follows, and the one in this home does not. Names and addresses do not
+/// tell, because two clusters may come from one template, and a change of the file may move the nodes.
+fn refuse_file_of_other_cluster(
+    loaded: &LoadedSpec<'_>,
+    home: &ClusterHome,
+    known: &[KnownCluster],
+) -> Result<()> {
+    let Some(source) = loaded.source().filter(|source| source.path != "-") else { return Ok(()) };
+    let path = canonical_file_path(source.path);
+    let cluster = known_clusters::cluster_in(home, known);
+    let Some(cluster) = cluster.filter(|own| own.is_founded && !own.was_started_with(&path)) else {
+        return Ok(());
+    };
+
+    let is_other = |other: &&KnownCluster| {
+        other.is_founded && other.founding != cluster.founding && other.was_started_with(&path)
+    };
+    let Some(other) = known.iter().find(is_other) else { return Ok(()) };
+    refuse!(
+        "{} is the file of the cluster in {}, and not of the one in {}; for the first, give --home {}; \
+         for the second, give its own file",
+        source.path.display(),
+        other.home.dir().display(),
+        home.dir().display(),
+        shell_quote(other.home.dir())
+    )
 }
 
 /// The error that asks the user to name one of these homes with `--home`. It begins with `reason`, such

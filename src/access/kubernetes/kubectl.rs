@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::access::{KubeOptions, Result, causing};
+use crate::access::{KubeOptions, Result, bound_program, causing};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -46,10 +46,12 @@ impl Kubectl {
         }
     }
 
-    fn command(&self, subcommand: &str, namespace: &str) -> std::process::Command {
-        let mut command = quorate_io::programs::command("kubectl");
-        command.args([subcommand, "-n", namespace]).args(&self.flags);
-        command
+    fn arguments(&self, subcommand: &str, namespace: &str) -> Vec<OsString> {
+        [subcommand, "-n", namespace]
+            .map(OsString::from)
+            .into_iter()
+            .chain(self.flags.clone())
+            .collect()
     }
 
     /// The command that runs a program in a container. The caller adds the program and its arguments.
@@ -60,7 +62,8 @@ impl Kubectl {
         container: &str,
         has_terminal: bool,
     ) -> std::process::Command {
-        let mut command = self.command("exec", namespace);
+        let mut command = quorate_io::programs::command("kubectl");
+        command.args(self.arguments("exec", namespace));
         // Both flags are given, because a user's kuberc may have other defaults for them.
         command.args(["--stdin=true", &format!("--tty={has_terminal}")]);
         command.args([pod, "-c", container, "--"]);
@@ -74,7 +77,10 @@ impl Kubectl {
         pod: &str,
         port: u16,
     ) -> Result<(String, Child)> {
-        let process = Command::from(self.command("port-forward", namespace))
+        // In a process group of its own, the tunnel outlasts Ctrl-C, after which `etcdctl lock` still needs it.
+        let process = Command::from(bound_program("kubectl"))
+            .process_group(0)
+            .args(self.arguments("port-forward", namespace))
             .arg("--address=127.0.0.1")
             .args([format!("pod/{pod}"), format!(":{port}")])
             .stdin(Stdio::null())
@@ -96,7 +102,8 @@ async fn wait_for_address(mut process: Child) -> io::Result<(String, Child)> {
     output.read_line(&mut line).await?;
     let Some(address) = line.split(' ').find(|it| it.starts_with("127.0.0.1:")) else {
         let ended = process.wait_with_output().await?;
-        return Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim()));
+        let text = String::from_utf8_lossy(&ended.stderr);
+        return Err(io::Error::other(text.trim().trim_start_matches("error: ")));
     };
     // kubectl prints a line for each connection, and would stop at a full pipe.
     let mut errors = process.stderr.take().ok_or_else(no_pipe)?;

@@ -69,10 +69,12 @@ impl Drop for ScratchGuard {
 impl StoreArgs {
     /// The cluster whose spec has to name the store; `None` if the options do. `--home` takes
     /// precedence over a store in the shell's variables.
-    pub(super) fn home_with_store(&self) -> Option<HomeSelector> {
-        let has_own_store =
-            self.given.contains("store") || self.store.is_some() && self.home.is_none();
-        (!has_own_store).then(|| HomeSelector { dir: self.home.clone(), file: None })
+    pub(super) fn home_with_store(&self) -> Result<Option<HomeSelector>, BadInput> {
+        if self.given.contains("store") && self.home.is_some() {
+            refuse!("--home names a cluster with its own store; give either --home or --store");
+        }
+        let has_own_store = self.store.is_some() && self.home.is_none();
+        Ok((!has_own_store).then(|| HomeSelector { dir: self.home.clone(), file: None }))
     }
 
     pub(super) fn open(&self, recipients: &[String]) -> Result<(Archive, ScratchGuard)> {
@@ -147,8 +149,10 @@ impl SourceArgs {
             refuse!("--endpoints is empty; name the members of the cluster");
         }
         // An option takes precedence over the variable of the other one.
-        let prefers_file =
-            self.given.contains("endpoints_file") && !self.given.contains("endpoints");
+        let prefers_file = self.given.contains("endpoints_file");
+        if prefers_file && self.given.contains("endpoints") {
+            refuse!("give either --endpoints or --endpoints-file");
+        }
         let endpoints = match &self.endpoints_file {
             Some(file) if prefers_file || !self.has_fixed_endpoints() => {
                 Endpoints::File(file.clone())
@@ -327,6 +331,10 @@ pub(super) struct KeyArgs {
 }
 
 impl KeyArgs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.name.is_empty()
+    }
+
     pub(super) fn matches(&self, key: &[u8]) -> bool {
         let wanted = self.name.as_encoded_bytes();
         if self.prefix { key.starts_with(wanted) } else { key == wanted }

@@ -3,7 +3,8 @@
 use std::cell::Cell;
 
 use indicatif::ProgressBar;
-use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader};
+use quorate_backup::undelete::{ControllerGuard, DEFAULT_ETCD_PREFIX};
+use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader, Source};
 
 use super::args::{KeyArgs, KeyFormat, POINT_HELP, SourceArgs, StoreArgs, TimelineArgs};
 use super::find::{printable, printable_line, to_json};
@@ -15,6 +16,9 @@ use crate::cli::prelude::*;
 /// With --put, the keys that the cluster lacks are written to it, in the order of their
 /// creation. Nothing is deleted, and the command can be repeated. For a deleted prefix or Kubernetes
 /// namespace, use `quorate backup undelete`.
+///
+/// --put makes the same checks as that command. With authentication, it needs the role root, and before
+/// it writes objects of Kubernetes, it checks for 20 seconds that no kube-controller-manager runs.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   quorate backup get --store /srv/backups --prefix /app/ --at \"10m ago\"
@@ -30,6 +34,12 @@ pub(super) struct Args {
     /// Also write the keys that have another value now
     #[arg(long, requires = "put")]
     overwrite: bool,
+    /// With --put: the --etcd-prefix of kube-apiserver
+    #[arg(long, value_name = "PREFIX", default_value = DEFAULT_ETCD_PREFIX)]
+    etcd_prefix: String,
+    /// Confirm that kube-controller-manager is stopped, if it runs without leader election
+    #[arg(long, requires = "put")]
+    controller_manager_stopped: bool,
     /// The output format
     #[arg(short, long, value_enum, default_value = "text", conflicts_with = "put")]
     output: KeyFormat,
@@ -42,9 +52,13 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> Result<ExitCode> {
+    if args.put && args.keys.is_empty() {
+        refuse!("KEY is empty; give the key, or with --prefix the beginning of the keys");
+    }
     let source = args.put.then(|| args.source.source()).transpose()?;
     let (archive, _scratch) = args.store.open(&[])?;
     run_interruptibly(move |bar| {
+        let destination = source.as_ref().map(find_writable_member).transpose()?;
         let catalog =
             args.timelines.or_cluster_of(source.as_ref())?.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
@@ -58,10 +72,25 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
             !keys.is_empty(),
             "no such key existed at revision {revision}; `quorate backup find` shows when one did"
         );
-        if let Some(source) = &source {
-            let destination = Destination::of(source)?;
-            print_warnings(bar, reader.wait_for_job(&destination)?);
-            return put_keys(&destination, &keys, revision, args.overwrite, bar);
+        if let Some(destination) = &destination {
+            let lag = reader.wait_for_job(destination)?;
+            print_warnings(bar, &lag);
+            if lag.is_some() && matches!(args.at, Point::Latest) {
+                refuse!(
+                    "nothing was written, because the backups are behind, and an older value would \
+                     stand in the way of the right one; repeat this once the job has caught up, or \
+                     confirm these values with --at {revision}"
+                );
+            }
+            let is_stopped = args.controller_manager_stopped;
+            let guard = ControllerGuard::prove(
+                &keys,
+                &args.etcd_prefix,
+                destination,
+                is_stopped,
+                reader.progress,
+            )?;
+            return put_keys(destination, &guard, &keys, revision, args.overwrite, bar);
         }
         bar.finish_and_clear();
         for kv in keys.with_prefix(b"") {
@@ -75,8 +104,19 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     })
 }
 
+/// Makes the checks that need no backups, which can take minutes to read.
+fn find_writable_member(source: &Source) -> Result<Destination> {
+    let destination = Destination::of(source)?;
+    destination.require_root()?;
+    if let Some(why) = destination.find_write_obstacle() {
+        bail!("nothing was written, because {why}");
+    }
+    Ok(destination)
+}
+
 fn put_keys(
     destination: &Destination,
+    guard: &ControllerGuard,
     keys: &OldKeys,
     revision: i64,
     overwrites: bool,
@@ -108,10 +148,14 @@ fn put_keys(
         false
     });
     let to_write = to_write.map(|it| it.map(|it| it.old));
-    let result = destination.put_in_order(to_write, overwrites, None, |kv, outcome| {
-        count(&kv.key, outcome);
-        Ok(())
-    });
+    let result =
+        destination.put_in_order(to_write, overwrites, guard.condition(), |kv, outcome| {
+            if outcome == PutOutcome::Conflict {
+                guard.check_unchanged(destination)?;
+            }
+            count(&kv.key, outcome);
+            Ok(())
+        });
     let [written, unchanged, different, expired, large] =
         [written, unchanged, different, expired, large].map(Cell::get);
     result.with_context(|| {

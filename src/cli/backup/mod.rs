@@ -13,15 +13,15 @@ mod undelete;
 mod verify;
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::fmt::Display;
-use std::os::unix::process::{CommandExt, parent_id};
+use std::os::unix::process::CommandExt;
 
 use indicatif::ProgressBar;
 use quorate_backup::setting::set_caller;
 use quorate_backup::{BackupError, Catalog};
 use quorate_cluster::render::caller::Caller;
 use quorate_io::StopSignals;
-use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub(super) use self::args::ScratchGuard;
 use super::EXIT_HOME_LOCKED;
@@ -84,7 +84,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         | Command::Export(export::Args { store, .. }) => Some(store),
         Command::Child { .. } | Command::Relay { .. } => None,
     };
-    if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
+    if let Some(home) = store.map(args::StoreArgs::home_with_store).transpose()?.flatten() {
         let writes_to_home = matches!(
             &*args.command,
             Command::Get(get::Args { put: true, source, .. })
@@ -116,8 +116,24 @@ fn command_for_home(home: HomeSelector, intent: Intent) -> Result<std::process::
         Err(error) if !is_named => refuse!("name a store with --store, because {error}"),
         found => found?,
     };
-    let arguments = std::env::args_os().skip(1).collect();
+    let arguments = without_home_option(std::env::args_os().skip(1));
     Ok(cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })?)
+}
+
+/// The arguments without `--home`, whose place the option `--store` takes.
+fn without_home_option(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    while let Some(argument) = arguments.next() {
+        if argument == "--" {
+            kept.push(argument);
+            kept.extend(arguments.by_ref());
+        } else if argument == "--home" {
+            arguments.next();
+        } else if !argument.as_encoded_bytes().starts_with(b"--home=") {
+            kept.push(argument);
+        }
+    }
+    kept
 }
 
 /// Runs a command that uses the blocking functions of [`quorate_backup`].
@@ -145,8 +161,7 @@ fn find_caller() -> Option<Caller> {
 }
 
 fn run_as_child(parent: u32, arguments: &[String]) -> Result<ExitCode> {
-    set_parent_process_death_signal(Some(Signal::TERM))?;
-    ensure!(parent_id() == parent, "the parent process has ended");
+    super::bound_child::end_with_parent(parent)?;
     Err(own_program(arguments).exec().into())
 }
 

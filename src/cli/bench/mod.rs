@@ -37,7 +37,6 @@ use super::prelude::*;
     --cert client.pem --key client-key.pem
 
 Ctrl-C ends a load early; what was measured is printed all the same.
-`quorate up` prints the line that sets ETCDCTL_ENDPOINTS, which is read here, too.
 
 Exit codes: 0 every operation succeeded · 1 failed · 2 bad input, nothing was sent · \
 3 some operations failed · 4 none succeeded, or no connection")]

@@ -1,10 +1,15 @@
 //! The options that all loads of `quorate bench` share, and the parsers of their values.
 
+use std::sync::OnceLock;
+
 use quorate_bench::Endpoint;
 use quorate_client::{Client, TimeLimit};
 use quorate_cluster::parse_duration_nanos;
 use quorate_io::tls::Tls;
 
+use crate::access::homes::unnamed::{self, Unnamed};
+use crate::access::{HomeSelector, Selector};
+use crate::cli::cluster_args::ClusterArg;
 use crate::cli::login_args::LoginArgs;
 use crate::cli::prelude::*;
 
@@ -26,10 +31,17 @@ pub(super) struct Options {
 
 #[derive(clap::Args)]
 pub(super) struct TargetOptions {
-    /// The client URLs of the members to load, which may run Quorate's engine or etcd
-    #[arg(long, value_name = "URL,..", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
-    #[arg(default_value = "http://127.0.0.1:2379", value_parser = check_endpoint)]
+    /// The client URLs of the members to load, which may run Quorate's engine or etcd [default: the
+    /// cluster of this directory, else ETCDCTL_ENDPOINTS, else that of this host, else 127.0.0.1:2379]
+    #[arg(long, value_name = "URL,..", value_delimiter = ',', value_parser = check_endpoint)]
+    #[arg(conflicts_with_all = ["home", "file"])]
+    #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    cluster: ClusterArg,
+    /// The URLs of the endpoints that have got a connection.
+    #[arg(skip)]
+    used_urls: OnceLock<Vec<String>>,
     /// The number of connections. They are spread evenly over the endpoints, and the clients are
     /// spread evenly over the connections
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = parse_positive_count)]
@@ -42,36 +54,65 @@ pub(super) struct TargetOptions {
 }
 
 impl TargetOptions {
-    /// The URLs of the endpoints that get a connection.
+    /// The URLs of the endpoints that get a connection. They are known after the login.
     pub(super) fn used_urls(&self) -> Vec<String> {
-        self.endpoints
-            .iter()
-            .take(self.connections)
-            .map(|it| self.login.tls.endpoint_url(it))
-            .collect()
+        self.used_urls.get().cloned().unwrap_or_default()
     }
 
-    /// The same endpoints, with the token of the one login that all connections share.
+    /// Finds the endpoints, and returns them with the token of the one login that all connections share.
     pub(super) async fn log_in(&self) -> Result<Vec<Endpoint>> {
-        let (urls, all) = (self.used_urls(), self.endpoints.len());
+        let (mut urls, client) = self.find_members().await?;
+        let all = urls.len();
+        urls.truncate(self.connections);
         if urls.len() < all {
             let used = urls.len();
             eprintln!(
                 "note: {used} of {all} endpoints used; --connections {all} or more uses them all"
             );
         }
-        let endpoints: Result<Vec<Endpoint>, _> = urls.iter().map(|it| it.parse()).collect();
-        let endpoints = endpoints.map_err(BadInput)?;
-        // Variables that are meant for another cluster do not disturb a load in plain text.
-        let uses_tls = endpoints.iter().any(Endpoint::uses_tls);
-        let tls = if uses_tls { self.login.tls.load()? } else { Tls::default() };
-        let client = Client::with_tls(TimeLimit::Fixed(self.timeout), tls.clone());
-        let first = urls.first().context("--endpoints names none")?;
-        let token = client.with_credentials(self.login.credentials()?).log_in(first).await?;
+
+        let urls = self.used_urls.get_or_init(|| urls);
+        let endpoints: Result<Vec<Endpoint>, _> = urls.iter().map(|url| url.parse()).collect();
+        let endpoints = endpoints.map_err(BadInput)?.into_iter();
+        let token = client.log_in(urls.first().context("--endpoints names none")?).await?;
+        let tls = client.tls();
         Ok(endpoints
-            .into_iter()
-            .map(|it| it.with_credentials(tls.clone(), token.clone()))
+            .map(|endpoint| endpoint.with_credentials(tls.clone(), token.clone()))
             .collect())
+    }
+
+    /// The URLs of the members, and a client for them.
+    async fn find_members(&self) -> Result<(Vec<String>, Client)> {
+        let home = if !self.endpoints.is_empty() {
+            return self.members_at(&self.endpoints);
+        } else if self.cluster.is_given() {
+            self.cluster.to_home()
+        } else {
+            match unnamed::find_cluster(Intent::Change, true)? {
+                Unnamed::Home(home) => HomeSelector::of(&home),
+                Unnamed::Endpoints(endpoints, _) => return self.members_at(&endpoints),
+            }
+        };
+
+        let selector = Selector::Home(home, self.login.credentials()?);
+        let members = Cluster::open(selector, Intent::Change).await?.members(self.timeout).await?;
+        let urls = members.endpoints.iter().filter_map(|member| member.url.clone().ok());
+        Ok((urls.collect(), members.client))
+    }
+
+    fn members_at(&self, endpoints: &[String]) -> Result<(Vec<String>, Client)> {
+        let mut urls = Vec::new();
+        for endpoint in endpoints {
+            let invalid = |why| BadInput(format!("ETCDCTL_ENDPOINTS: {why}"));
+            urls.push(self.login.tls.endpoint_url(&check_endpoint(endpoint).map_err(invalid)?));
+        }
+
+        // Variables that are meant for another cluster do not disturb a load in plain text.
+        let mut used = urls.iter().take(self.connections).flat_map(|url| url.parse::<Endpoint>());
+        let uses_tls = used.any(|endpoint| endpoint.uses_tls());
+        let tls = if uses_tls { self.login.tls.load()? } else { Tls::default() };
+        let client = Client::with_tls(TimeLimit::Fixed(self.timeout), tls);
+        Ok((urls, client.with_credentials(self.login.credentials()?)))
     }
 }
 

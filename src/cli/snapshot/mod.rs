@@ -23,7 +23,8 @@ pub(super) use self::save::parse_timeout;
 /// etcdutl, so they also move data from etcd to Quorate and back.
 #[derive(clap::Subcommand)]
 #[command(
-    after_help = "Exit codes: 0 done · 1 failed or interrupted · 2 bad input, such as a damaged file
+    after_help = "Exit codes: 0 done · 1 failed or interrupted · 2 bad input, such as a damaged file ·
+4 `save`: no member has a leader
 
 Examples:
   quorate snapshot save backup.db --endpoints http://10.0.0.1:2379

@@ -24,22 +24,6 @@ pub(in crate::cli) struct OutputFile {
 impl OutputFile {
     /// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
     pub(in crate::cli) fn create(target: &Path) -> Result<OutputFile> {
-        let (output, path) = (OutputFile::replacing_any_file(target)?, target.display());
-        if target.metadata().is_ok_and(|it| it.len() > 0) {
-            let file = File::open(target).with_context(|| format!("cannot read {path}"))?;
-            let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
-            if let Ok(None) = PackedFile::open(&file)
-                && let Err(FileError::NotASnapshot(_)) =
-                    read_stored_records(file, stop_at_first_record)
-            {
-                refuse!("{path} exists and is no snapshot; name another file");
-            }
-        }
-        Ok(output)
-    }
-
-    /// As etcdctl does it.
-    pub(super) fn replacing_any_file(target: &Path) -> Result<OutputFile> {
         let (path, dir) = (target.display().to_string(), parent_dir(target));
         // The rename would replace a device or a link such as /dev/stdout instead of writing to it.
         if path == "-"
@@ -51,6 +35,10 @@ impl OutputFile {
         if !dir.is_dir() {
             refuse!("there is no directory {}; create it first", dir.display());
         }
+        if target.metadata().is_ok_and(|found| found.len() > 0) {
+            check_is_snapshot(target)?;
+        }
+
         match tempfile::Builder::new().prefix("snapshot-").suffix(".part").tempfile_in(dir) {
             Ok(partial) => Ok(OutputFile { partial, target: target.to_owned() }),
             Err(it) => refuse!("cannot write to the directory {}: {}", dir.display(), it.kind()),
@@ -98,6 +86,24 @@ impl OutputFile {
         };
         persist().with_context(|| format!("cannot write {}", target.display()))
     }
+}
+
+/// A damaged snapshot counts as one, so that a bad copy can be made again.
+fn check_is_snapshot(target: &Path) -> Result<()> {
+    let path = target.display();
+    // The database of an etcd has the format of a snapshot.
+    if target.canonicalize().is_ok_and(|found| found.ends_with("member/snap/db")) {
+        refuse!("{path} is the database of an etcd; name another file");
+    }
+
+    let file = File::open(target).with_context(|| format!("cannot read {path}"))?;
+    let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
+    if let Ok(None) = PackedFile::open(&file)
+        && let Err(FileError::NotASnapshot(_)) = read_stored_records(file, stop_at_first_record)
+    {
+        refuse!("{path} exists and is no snapshot; name another file");
+    }
+    Ok(())
 }
 
 pub(super) fn parent_dir(file: &Path) -> &Path {

@@ -4,40 +4,29 @@ use futures_util::future::join_all;
 use quorate_client::{ClientError, Status};
 use quorate_cluster::{Role, parse_duration_nanos};
 use quorate_io::StopSignals;
+use quorate_io::clock::Clock;
 
 use super::OutputFile;
 use super::status::CheckedFile;
 use crate::access::{Members, Selector};
-use crate::cli::cluster_args::{ClusterArg, KubeadmArg};
-use crate::cli::given_options::GivenOptions;
-use crate::cli::login_args::LoginArgs;
+use crate::cli::cluster_args::AnyClusterArgs;
 use crate::cli::prelude::*;
 
 /// How long a member may send nothing. Quorate's engine reads all its data before the first piece.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Download a snapshot from a running member
 ///
-/// Works with Quorate and with etcd, also without a quorum. The file is checked before it replaces
-/// one with the same name, and only its owner can read it.
+/// Works with Quorate and with etcd. The member with the newest data sends it. The file is checked before it
+/// replaces an earlier snapshot, and only its owner can read it. No other file is replaced.
 #[derive(clap::Args)]
-#[command(mut_arg("file", |it| it.value_name("CLUSTER-FILE")))]
-#[command(mut_arg("home", |it| it.help("The home of a cluster of `quorate up`; names the cluster instead of --endpoints")))]
+#[command(mut_arg("file", |file| file.value_name("CLUSTER-FILE")))]
 pub(crate) struct Args {
-    #[command(flatten)]
-    given: GivenOptions,
-    /// Client URLs of members. The one with the newest data sends the snapshot
-    #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
-    #[arg(default_value = "127.0.0.1:2379")]
-    endpoints: Vec<String>,
-    #[command(flatten)]
-    cluster: ClusterArg,
-    #[command(flatten)]
-    kubeadm: KubeadmArg,
     #[command(flatten)]
     choice: Choice,
     #[command(flatten)]
-    login: LoginArgs,
+    cluster: AnyClusterArgs,
 }
 
 #[derive(clap::Args)]
@@ -45,6 +34,9 @@ pub(in crate::cli) struct Choice {
     /// The file to write
     #[arg(value_name = "FILE")]
     snapshot: PathBuf,
+    /// Also save from a member without a leader, which may lack the last writes
+    #[arg(long)]
+    without_leader: bool,
     /// How long to wait for the first answer of a member
     #[arg(long, value_name = "TIME", env = "ETCDCTL_DIAL_TIMEOUT", value_parser = parse_timeout)]
     #[arg(default_value = "5s")]
@@ -60,16 +52,8 @@ pub(in crate::cli) fn parse_timeout(text: &str) -> Result<Duration, &'static str
 }
 
 pub(super) fn run(args: Args) -> Result<ExitCode> {
-    if let Some(selector) = args.kubeadm.to_selector(args.given.contains("endpoints"))? {
-        return args.choice.run_on(selector);
-    }
-    // clap would take the variable for a conflict with the options that are meant to override it.
-    let selector = match (args.cluster.is_given(), args.given.contains("endpoints")) {
-        (true, true) => refuse!("give either --endpoints, or --home or --file"),
-        (true, false) => Selector::Home(args.cluster.to_home(), args.login.credentials()?),
-        (false, _) => args.login.select(&args.endpoints)?,
-    };
-    args.choice.run_on(selector)
+    // Nobody would notice a snapshot of the wrong cluster before it is needed, so the cluster is never guessed.
+    args.choice.run_on(args.cluster.to_selector_as_etcdctl(Intent::Change)?)
 }
 
 impl ClusterCommand for Choice {
@@ -77,11 +61,10 @@ impl ClusterCommand for Choice {
 
     async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let mut signals = StopSignals::new()?;
-        let (output, path) =
-            (OutputFile::replacing_any_file(&self.snapshot)?, self.snapshot.display());
+        let (output, path) = (OutputFile::create(&self.snapshot)?, self.snapshot.display());
         let save = async {
             let members = cluster.members(self.dial_timeout).await?;
-            let Candidate { name, url, .. } = choose_member(&members, cluster.name()).await?;
+            let Candidate { name, url, .. } = self.find_sender(&members, cluster.name()).await?;
             let download = output.download(members.client.with_timeout(SILENCE_TIMEOUT), url);
             tokio::time::timeout(self.command_timeout.unwrap_or(Duration::MAX), download)
                 .await
@@ -108,6 +91,39 @@ impl ClusterCommand for Choice {
     }
 }
 
+impl Choice {
+    /// Waits for a leader as long as for a first answer, so that an election does not fail a nightly job.
+    async fn find_sender<'a>(
+        &self,
+        members: &'a Members,
+        cluster: Option<&str>,
+    ) -> Result<Candidate<'a>> {
+        let deadline = Clock.monotonic().plus(self.dial_timeout);
+        loop {
+            let member = choose_member(members, cluster).await?;
+            if member.status.leader.is_some() {
+                return Ok(member);
+            }
+            if self.without_leader {
+                eprintln!(
+                    "note: {} has no leader, so its snapshot may lack the last writes",
+                    member.name
+                );
+                return Ok(member);
+            }
+            if Clock.monotonic() > deadline {
+                let text = format!(
+                    "{} has no leader, so it may lack the last writes, and nothing was saved; to save what it \
+                     has, add --without-leader",
+                    member.name
+                );
+                bail!(Failure(EXIT_NO_QUORUM, text));
+            }
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+        }
+    }
+}
+
 /// A member that answers.
 #[derive(Clone)]
 struct Candidate<'a> {
@@ -116,7 +132,7 @@ struct Candidate<'a> {
     status: Status,
 }
 
-/// The member that has applied the most entries. `cluster` is its name, if more than endpoints is known.
+/// The member that has applied the most entries, of those with a leader if there are any. `cluster` is its name, if more than endpoints is known.
 async fn choose_member<'a>(members: &'a Members, cluster: Option<&str>) -> Result<Candidate<'a>> {
     let answers = join_all(members.endpoints.iter().map(async |it| {
         let (name, url) = (it.name.as_str(), it.url.as_ref().map_err(|why| anyhow!("{why}"))?);
@@ -132,7 +148,7 @@ async fn choose_member<'a>(members: &'a Members, cluster: Option<&str>) -> Resul
     let has_voter =
         candidates.iter().any(|it| it.status.role == Role::Voter && it.status.leader.is_some());
     let able = candidates.iter().filter(|it| !has_voter || it.status.role == Role::Voter);
-    let Some(newest) = able.max_by_key(|it| (it.status.applied_index, it.status.leader.is_some()))
+    let Some(newest) = able.max_by_key(|it| (it.status.leader.is_some(), it.status.applied_index))
     else {
         if let Some(position) = failures.iter().position(is_unauthorized) {
             bail!(describe_failure(failures.swap_remove(position)));
@@ -151,9 +167,6 @@ async fn choose_member<'a>(members: &'a Members, cluster: Option<&str>) -> Resul
     let name = newest.name;
     if let Some(other) = candidates.iter().find(|it| it.status.cluster != newest.status.cluster) {
         refuse!("--endpoints: {name} and {} are of different clusters; name only one", other.name);
-    }
-    if newest.status.leader.is_none() {
-        eprintln!("warning: {name} has no leader, so its snapshot may lack the last writes");
     }
     Ok(newest.clone())
 }

@@ -38,9 +38,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// It refreshes in a terminal until q or Ctrl-C, and otherwise prints once. It writes nothing to the
 /// cluster, and works during NOSPACE. With authentication, it needs the role root.
-///
-/// If no option names a cluster, it takes the variable with etcdctl's endpoints, else the cluster of this
-/// machine, else 127.0.0.1:2379.
 #[derive(clap::Args)]
 #[command(
     after_help = "Exit codes: 0 complete · 3 something is not counted, as a warning says · 1 failed \
@@ -106,7 +103,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         return block_on(args.choice.show_file(path, &options.grouping));
     }
     // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
-    args.choice.run_on(args.cluster.to_selector_as_etcdctl()?)
+    args.choice.run_on(args.cluster.to_selector_as_etcdctl(Intent::Read)?)
 }
 
 impl Choice {

@@ -112,6 +112,7 @@ fn save_spec(
         home.write_record(record)?;
     }
     last_spec::write_spec(home, spec)?;
+    home.hide_from_git(wanted.nodes.keys());
     write_home_hint(home, spec.needs_ports(), wanted, found);
     Ok(())
 }

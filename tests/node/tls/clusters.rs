@@ -67,6 +67,7 @@ fn a_cluster_is_founded_and_joined_with_client_certificates(engine: Engine) {
     assert!(first.status().is_some());
     let mut bench = bare(QUORATE);
     bench.args(["bench", "put", "--total=4", "--clients=2", "--value-size=200KiB"]);
+    bench.current_dir(cluster.dir());
     bench.env("ETCDCTL_ENDPOINTS", first.client.trim_start_matches("https://"));
     bench.env("ETCDCTL_CACERT", &ca.own.cert).env("ETCDCTL_CERT", &peer.cert);
     let output = bench.args(["--key", &peer.key]).output().unwrap();

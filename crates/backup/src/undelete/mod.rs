@@ -54,6 +54,47 @@ pub struct Former {
     is_kubernetes: bool,
 }
 
+/// The proof that old keys can be written back without a controller manager of Kubernetes deleting them again.
+pub struct ControllerGuard(Option<ControllerLease>);
+
+impl ControllerGuard {
+    /// Makes the check of [`Undelete::write`] for any keys. It takes time only if they are objects of a
+    /// Kubernetes in this cluster, whose `--etcd-prefix` is `etcd_prefix`.
+    ///
+    /// # Errors
+    ///
+    /// If its controller manager runs, or the cluster fails.
+    pub fn prove(
+        keys: &OldKeys,
+        etcd_prefix: &str,
+        destination: &Destination,
+        are_controllers_stopped: bool,
+        progress: &dyn Fn(String),
+    ) -> Result<ControllerGuard> {
+        let layout = Layout::new(etcd_prefix);
+        if kubernetes::warn_of_prefix(&layout, keys, destination)?.is_none() {
+            return Ok(ControllerGuard(None));
+        }
+        let lease =
+            ControllerLease::prove_idle(&layout, destination, are_controllers_stopped, progress)?;
+        Ok(ControllerGuard(Some(lease)))
+    }
+
+    /// The guard for [`Destination::put_in_order`].
+    pub fn condition(&self) -> Option<(&[u8], i64)> {
+        self.0.as_ref().map(ControllerLease::condition)
+    }
+
+    /// Tells a put that has failed by this guard from one whose key exists.
+    ///
+    /// # Errors
+    ///
+    /// If a controller manager has started since the proof.
+    pub fn check_unchanged(&self, destination: &Destination) -> Result<()> {
+        self.0.as_ref().map_or(Ok(()), |lease| lease.check_unchanged(destination))
+    }
+}
+
 impl Undelete<'_> {
     fn layout(&self) -> Layout {
         Layout::new(&self.etcd_prefix)

@@ -96,6 +96,8 @@ async fn delete_and_undelete(engine: Engine) {
     // The job is away, and the last deletion that it has stored is not the last one.
     if engine == Engine::Embedded {
         backups.expect(&format!("{undelete} --put"), 2, "because the backups are behind");
+        let latest = format!("get --prefix /app/ --put {endpoints}");
+        backups.expect(&latest, 2, "because the backups are behind");
         let preview =
             backups.expect(&format!("{undelete} --at={before}"), 0, "check the backup job");
         assert!(preview.contains("timeline 1 reach up to revision "), "{preview}");
@@ -110,6 +112,15 @@ async fn delete_and_undelete(engine: Engine) {
     backups.expect(&undelete, 0, &format!("Would write 4 keys as of revision {last} "));
     backups.expect(&format!("{undelete} --at={last}"), 0, "Would write 4 keys");
     undelete_in_two_halves(&live, &backups).await;
+
+    // An object of Kubernetes returns by `get` only while nothing would delete it again.
+    put(&live, "/registry/namespaces/kube-system", "there").await;
+    let with_pod = put(&live, "/registry/pods/shop/web", "old").await;
+    etcdctl(&live, "del /registry/pods/shop/web");
+    job.wait_for(2, with_pod + 1);
+    let get = format!("get /registry/pods/shop/web --put --timeline=2 --at={with_pod} {endpoints}");
+    backups.expect(&get, 2, "--controller-manager-stopped");
+    backups.expect(&format!("{get} --controller-manager-stopped"), 0, "Wrote 1 of 1");
     job.stop();
 
     // This user could write the first key, but not the others.
@@ -128,6 +139,7 @@ async fn delete_and_undelete(engine: Engine) {
     }
     let pinned = format!("{undelete} --put --timeline=1 --at={before}");
     backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
+    backups.expect(&format!("{get} --user=app:secret"), 1, "all rights; name a --user");
     backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
 }
 
