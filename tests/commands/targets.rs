@@ -169,7 +169,7 @@ fn a_file_is_replaced_only_by_one_of_its_kind() {
     assert_eq!(machine.run("home", "ls -A; cat spec.yaml").ok(), format!("spec.yaml\n{TEMPLATE}"));
 
     let nodes = "nodes: [{name: a, address: 192.0.2.1}, {name: b, address: 192.0.2.2}, {name: c, address: 192.0.2.3}]";
-    machine.write("c.yaml", &TEMPLATE.replace("replicas: 1", nodes));
+    machine.write("c.yaml", &TEMPLATE.replace("replicas: 1, tls: {}", nodes));
     for (format, extension) in
         [("env", "env"), ("yaml", "yaml"), ("flags", "flags"), ("systemd", "service")]
     {
