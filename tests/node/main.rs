@@ -23,6 +23,7 @@ mod joining;
 mod lone_founder;
 mod memory;
 mod metrics;
+mod mixed_versions;
 mod names;
 mod outcomes;
 mod page;

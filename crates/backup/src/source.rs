@@ -54,6 +54,15 @@ impl Endpoints {
     }
 }
 
+/// Changes whenever the users and roles do.
+pub(super) struct AuthVersion {
+    pub(super) is_enabled: bool,
+    /// Their revision, or else a checksum of their names.
+    pub(super) number: u64,
+    /// Whether the member does not tell the revision, so that new passwords and grants go unnoticed.
+    pub(super) covers_only_names: bool,
+}
+
 /// A running cluster.
 #[derive(Clone, Debug)]
 pub struct Source {
@@ -87,15 +96,17 @@ impl Source {
         Ok(self.healthy_members()?.swap_remove(0))
     }
 
-    /// Whether authentication is enabled, and a number that changes with the users and roles. etcd
-    /// 3.4 has no revision for them, so there it is a checksum of their names.
-    pub(super) async fn auth_version(&self, endpoint: &str) -> Result<(bool, u64)> {
+    /// What a member tells of its users and roles.
+    pub(super) async fn auth_version(&self, endpoint: &str) -> Result<AuthVersion> {
         let (is_enabled, revision) = self.client.auth_state(endpoint).await?;
-        if let Some(revision) = revision {
-            return Ok((is_enabled, revision));
+        if let Some(number) = revision {
+            return Ok(AuthVersion { is_enabled, number, covers_only_names: false });
         }
-        let accounts = self.client.read_accounts(endpoint, |_| false).await?;
-        Ok((is_enabled, crc32c::crc32c(format!("{accounts:?}").as_bytes()).into()))
+
+        // Each user and role that is read in detail would cost an entry in the raft log.
+        let names = self.client.read_accounts(endpoint, |_| false).await?;
+        let number = crc32c::crc32c(format!("{names:?}").as_bytes()).into();
+        Ok(AuthVersion { is_enabled, number, covers_only_names: true })
     }
 
     /// As [`Source::healthy_members`], but they have to be members of this cluster.

@@ -8,7 +8,11 @@ use quorate_io::proto::authpb::{Permission, UserAddOptions};
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::auth_client::AuthClient;
 
+use super::oldest_member::NewerEntry;
+use super::public_pages::find_metric;
 use super::{Client, ClientError, Refusal};
+
+const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";
 
 /// Makes one call of the Auth service.
 macro_rules! call {
@@ -33,17 +37,44 @@ pub enum LoginResult {
 }
 
 impl Client {
-    /// Whether authentication is enabled, and the revision of the users and roles. etcd 3.4 does
-    /// not tell the revision.
+    /// Whether authentication is enabled.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn is_auth_enabled(&self, endpoint: &str) -> Result<bool, ClientError> {
+        Ok(self.read_auth_status(endpoint).await?.0)
+    }
+
+    /// Whether authentication is enabled, and the revision of the users and roles, which rises with
+    /// each password and grant. Beside a member of etcd 3.4 it is read from the metrics, so it is
+    /// `None` before 3.4.8 and on a port that serves none.
     ///
     /// # Errors
     ///
     /// Any [`ClientError`].
     pub async fn auth_state(&self, endpoint: &str) -> Result<(bool, Option<u64>), ClientError> {
-        Ok(match self.auth_revision(endpoint).await? {
-            Some((is_enabled, revision)) => (is_enabled, Some(revision)),
-            None => (self.try_login(endpoint, "", "").await? != LoginResult::AuthDisabled, None),
-        })
+        let (is_enabled, revision) = self.read_auth_status(endpoint).await?;
+        if revision.is_some() {
+            return Ok((is_enabled, revision));
+        }
+
+        let page = self.read_metrics_if_served(endpoint).await?;
+        Ok((is_enabled, page.and_then(|page| find_metric(&page, AUTH_REVISION_METRIC))))
+    }
+
+    /// Where `AuthStatus` could harm, the refusal of a login tells, which adds nothing to the raft log.
+    async fn read_auth_status(&self, endpoint: &str) -> Result<(bool, Option<u64>), ClientError> {
+        if self.can_all_apply(endpoint, NewerEntry::AuthStatus).await? {
+            match call!(self, endpoint, auth_status, pb::AuthStatusRequest {}) {
+                Ok(status) => return Ok((status.enabled, Some(status.auth_revision))),
+                // Late releases of 3.4 can be told to stay in a cluster of 3.5.
+                Err(error) if error.refusal() == Some(Refusal::Unsupported) => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        Ok((self.try_login(endpoint, "", "").await? != LoginResult::AuthDisabled, None))
     }
 
     /// Checks a password by logging in with it. The token is not kept.
@@ -106,13 +137,18 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Any [`ClientError`]. After an ambiguous one, the change may have been made.
+    /// Any [`ClientError`]. After an ambiguous one, the change may have been made. A password gets
+    /// [`ClientError::OlderMember`] during an upgrade from etcd 3.4.
     pub async fn change_auth(
         &self,
         at: &str,
         change: AuthChange,
         password: Option<&str>,
     ) -> Result<(), ClientError> {
+        if password.is_some() {
+            self.require_all_to_apply("new password", at, NewerEntry::HashedPassword).await?;
+        }
+
         let options = Some(UserAddOptions { no_password: password.is_none() });
         let password = password.unwrap_or_default().to_owned();
         macro_rules! send {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
-use quorate_io::proto::etcdserverpb::auth_client::AuthClient;
 use quorate_io::proto::etcdserverpb::compare::CompareResult;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::lease_client::LeaseClient;
@@ -15,7 +14,7 @@ use tonic::metadata::MetadataValue;
 
 use super::keys::prefix_range;
 use super::own_watch::WatchMark;
-use super::{Client, ClientError, Refusal, TokenChannel};
+use super::{Client, ClientError, TokenChannel};
 
 /// The largest answer that is accepted. A node accepts requests of up to 64 MiB.
 const MAX_ANSWER_BYTES: usize = 128 << 20;
@@ -102,22 +101,6 @@ impl Client {
         };
         Ok(Some(self.call("TTL of a lease", endpoint, send).await?.granted_ttl)
             .filter(|it| *it > 0))
-    }
-
-    /// Whether authentication is enabled, and the revision of the users and roles. `None` if the
-    /// member does not have this call, like etcd 3.4.
-    ///
-    /// # Errors
-    ///
-    /// Any [`ClientError`].
-    pub async fn auth_revision(&self, endpoint: &str) -> Result<Option<(bool, u64)>, ClientError> {
-        let send = |channel| async {
-            AuthClient::new(channel).auth_status(pb::AuthStatusRequest {}).await
-        };
-        match self.call("auth status", endpoint, send).await {
-            Err(error) if error.refusal() == Some(Refusal::Unsupported) => Ok(None),
-            answer => answer.map(|it| Some((it.enabled, it.auth_revision))),
-        }
     }
 
     /// Discards the history before a revision.

@@ -4,6 +4,7 @@
 use std::error::Error as StdError;
 use std::time::Duration;
 
+use quorate_cluster::EtcdVersion;
 use tonic::Code;
 
 /// Why a call to a member failed. If another error is the cause, it is the `source`.
@@ -72,6 +73,16 @@ pub enum ClientError {
         endpoint: String,
         /// What is wrong with the answer.
         what: String,
+    },
+    /// The call was not sent, because an older member would apply it wrongly. Finish the upgrade.
+    #[error("{call} on {endpoint}: not all members are known to run etcd {needed} or later")]
+    OlderMember {
+        /// The name of the call.
+        call: &'static str,
+        /// The endpoint that was to be called.
+        endpoint: String,
+        /// The version that all members need.
+        needed: EtcdVersion,
     },
     /// None of several endpoints answered in time. If the call was to change the member list, the
     /// change was not sent, because that requires an endpoint that has just answered a linearizable
@@ -218,7 +229,9 @@ impl ClientError {
                     | Refusal::Stopped
                     | Refusal::NoSpace
             ),
-            ClientError::Unreachable { .. } | ClientError::NoEndpoint { .. } => false,
+            ClientError::Unreachable { .. }
+            | ClientError::NoEndpoint { .. }
+            | ClientError::OlderMember { .. } => false,
             ClientError::Other { code, message, .. } => {
                 message != "raft proposal dropped"
                     && !matches!(
@@ -243,7 +256,9 @@ impl ClientError {
         match self {
             ClientError::Unreachable { .. } | ClientError::NoEndpoint { .. } => 0,
             ClientError::Timeout { .. } | ClientError::Interrupted { .. } => 1,
-            ClientError::Other { .. } | ClientError::BadAnswer { .. } => 2,
+            ClientError::Other { .. }
+            | ClientError::BadAnswer { .. }
+            | ClientError::OlderMember { .. } => 2,
             // Every member would refuse the call for this reason, even one that is no learner.
             ClientError::Refused { .. } if self.is_unauthorized() => 4,
             ClientError::Refused { .. } => 3,

@@ -9,6 +9,8 @@
 //! even without a quorum. Decisions are based on [`Client::linearizable_members`]; the answer of
 //! [`Client::local_members`] may be outdated (safety 5).
 //!
+//! No call makes a log entry that the oldest member of the cluster could not apply (safety 42).
+//!
 //! [`peer`] reads from a member's peer port, over HTTP/1.
 
 mod auth;
@@ -22,6 +24,7 @@ mod login;
 mod member_metrics;
 mod members;
 mod moves;
+mod oldest_member;
 mod own_watch;
 mod page_connections;
 pub mod peer;

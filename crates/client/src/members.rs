@@ -252,7 +252,10 @@ impl Client {
 
     /// Reads the member list from one endpoint's local state. Returns the member that answered, and
     /// the list without its leader.
-    async fn list_members(&self, endpoint: &str) -> Result<(MemberId, MemberList), ClientError> {
+    pub(super) async fn list_members(
+        &self,
+        endpoint: &str,
+    ) -> Result<(MemberId, MemberList), ClientError> {
         const CALL_NAME: &str = "member list";
         let answer = self
             .call(CALL_NAME, endpoint, |channel| async {

@@ -64,22 +64,11 @@ impl Client {
     ///
     /// [`ClientError::Timeout`].
     pub async fn log_sync_count(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
-        let read = || self.read_page(endpoint, "metrics");
-        // One connection may just be reset, but a port that speaks only gRPC fails every time.
-        let page = match read().await {
-            Err(error @ ClientError::Timeout { .. }) => Err(error),
-            Err(_) => read().await,
-            Ok(page) => Ok(page),
-        };
-        match page {
-            Ok(page) => {
-                // The embedded engine has made no fsync yet if nothing was written since its start.
-                let is_embedded = String::from_utf8_lossy(&page.body).contains("\nquorate_");
-                Ok(find_metric(&page, LOG_SYNCS_METRIC).filter(|it| *it > 0 || is_embedded))
-            }
-            Err(error @ ClientError::Timeout { .. }) => Err(error),
-            Err(_) => Ok(None),
-        }
+        let Some(page) = self.read_metrics_if_served(endpoint).await? else { return Ok(None) };
+
+        // The embedded engine has made no fsync yet if nothing was written since its start.
+        let is_embedded = String::from_utf8_lossy(&page.body).contains("\nquorate_");
+        Ok(find_metric(&page, LOG_SYNCS_METRIC).filter(|count| *count > 0 || is_embedded))
     }
 }
 

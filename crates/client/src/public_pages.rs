@@ -85,18 +85,6 @@ impl Client {
         self.member_metrics(endpoint).await.ok()?.log_syncs()
     }
 
-    /// The revision of the users and roles, which etcd 3.4 has only as a metric.
-    ///
-    /// # Errors
-    ///
-    /// Any [`ClientError`].
-    pub async fn auth_revision_metric(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
-        Ok(find_metric(
-            &self.read_page(endpoint, "metrics").await?,
-            "etcd_debugging_auth_revision ",
-        ))
-    }
-
     /// How many bytes a member has received from a peer since its start; `None` if its metrics do not tell.
     ///
     /// # Errors
@@ -125,16 +113,36 @@ impl Client {
         Ok(OpenStreams::from_metrics(&String::from_utf8_lossy(&page.body)))
     }
 
+    /// The metrics; `None` if the port speaks only gRPC.
+    pub(super) async fn read_metrics_if_served(
+        &self,
+        endpoint: &str,
+    ) -> Result<Option<HttpAnswer>, ClientError> {
+        // One connection may just be reset, but a port that speaks only gRPC fails every time.
+        for _ in 0..2 {
+            match self.read_page(endpoint, "metrics").await {
+                Ok(page) => return Ok(Some(page)),
+                Err(error @ ClientError::Timeout { .. }) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) async fn read_page(
         &self,
         endpoint: &str,
         path: &str,
     ) -> Result<HttpAnswer, ClientError> {
-        let limit = match self.deadline.limit {
+        let url = url_under(endpoint, path);
+        PeerClient::new(self.tls.clone()).http_get(&url, self.page_limit()).await
+    }
+
+    pub(super) fn page_limit(&self) -> TimeLimit {
+        match self.deadline.limit {
             fixed @ TimeLimit::Fixed(_) => fixed,
             _ => self.timeout().into(),
-        };
-        PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), limit).await
+        }
     }
 }
 

@@ -16,7 +16,8 @@ pub struct JobState {
     /// What fails at present, by activity: `cluster`, `store`, `scratch`, `full`, `retention`,
     /// `listing`, `drill` or `key`.
     pub problems: BTreeMap<String, String>,
-    /// What needs attention although the latest state can be restored: `deletion`, `claim` or `drill`.
+    /// What needs attention although the latest state can be restored: `deletion`, `claim`, `drill`,
+    /// `users` or `v2`.
     #[serde(default)]
     pub warnings: BTreeMap<String, String>,
     /// The timeline that is being written.

@@ -156,6 +156,10 @@ impl AuthReconciler {
                 let fix = "see the log of that member, and bring all members up to date";
                 (AuthPhase::Blocked, Some(Fault::new(error.to_string(), fix)))
             }
+            (Err(error @ ClientError::OlderMember { .. }), None) => {
+                let fix = "finish the upgrade of etcd, after which the password is set";
+                (AuthPhase::Blocked, Some(Fault::new(error.to_string(), fix)))
+            }
             // An election during a check of an unchanged spec is not worth a report.
             (Err(_), None) if is_same && made.is_empty() => (status.phase, status.fault()),
             (Ok(false) | Err(_), None) => (AuthPhase::Applying, None),
@@ -181,7 +185,7 @@ impl AuthReconciler {
         if self.last_state.replace((target.cluster, revision)) != Some((target.cluster, revision)) {
             self.verified.clear();
         } else if revision.is_none() && status.phase == AuthPhase::Applied {
-            // etcd 3.4 does not show changes by hand. A login is slow, so each check tries one user.
+            // Nothing shows changes by hand. A login is slow, so each check tries one user.
             self.last_recheck =
                 (self.last_recheck + 1).checked_rem(self.verified.len()).unwrap_or(0);
             let user = self.verified.keys().nth(self.last_recheck).cloned();

@@ -60,5 +60,5 @@ pub(crate) async fn advance<E: Executor>(
 
 async fn is_auth_enabled(Members { client, endpoints, .. }: Members<'_>) -> Option<bool> {
     let endpoint = client.endpoint_with_quorum(&endpoints).await.ok()?;
-    Some(client.auth_state(endpoint).await.ok()?.0)
+    client.is_auth_enabled(endpoint).await.ok()
 }

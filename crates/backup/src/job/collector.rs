@@ -175,7 +175,7 @@ impl Collector<'_> {
         connection::check_status(&status, self.session.timeline.cluster, &self.position)?;
         // etcd writes a log entry for this call, so it is made less often.
         if Clock.monotonic() >= self.next_auth_check_at {
-            self.position.auth = Some(block_on(source.auth_version(endpoint))?);
+            self.position.auth = Some(self.session.job.read_auth_version(endpoint)?);
             // etcd 3.4 needs several calls, and logs a warning for one of them.
             let periods = if status.version.starts_with("3.4.") { 3 } else { 1 };
             self.next_auth_check_at =

@@ -33,9 +33,9 @@ use quorate_io::clock::{Clock, Moment};
 pub(crate) use self::scheduled::MIN_CHANGES_FOR_FULL_BYTES;
 use self::session::Session;
 pub use self::state::serve_pages;
-use super::{Archive, BackupError, Result, Retention, Schedule, Source};
+use super::{Archive, BackupError, Result, Retention, Schedule, Source, block_on};
 use crate::setting::{IDENTITY, RECIPIENT};
-use crate::{DrillReport, JobState, Timeline};
+use crate::{DrillReport, JobState, Timeline, format_time};
 
 /// How often a waiting thread looks for work.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -83,6 +83,7 @@ enum Activity {
     Key,
     Deletion,
     Claim,
+    Users,
 }
 
 impl Activity {
@@ -98,12 +99,13 @@ impl Activity {
             Activity::Key => "key",
             Activity::Deletion => "deletion",
             Activity::Claim => "claim",
+            Activity::Users => "users",
         }
     }
 
     /// Whether the backups stay ready while it fails.
     fn only_warns(self) -> bool {
-        matches!(self, Activity::Deletion | Activity::Claim)
+        matches!(self, Activity::Deletion | Activity::Claim | Activity::Users)
     }
 }
 
@@ -238,6 +240,24 @@ impl Job {
             && state.restorable_until.is_some_and(is_recent)
             && !is_misdated;
         state
+    }
+
+    /// Reads what the head records of the users and roles, and warns if that does not cover them.
+    fn read_auth_version(&self, endpoint: &str) -> Result<(bool, u64)> {
+        let version = block_on(self.source.auth_version(endpoint))?;
+
+        let last_full = self.state.lock().last_full;
+        let unnoticed = last_full.filter(|_| version.is_enabled && version.covers_only_names);
+        let warning = unnoticed.map(|full| {
+            BackupError::Cluster(format!(
+                "a restore gets the passwords and grants of {}, because the cluster does not tell \
+                 when they change; upgrade etcd, and run `quorate backup now` after each change until then",
+                format_time(full.time)
+            ))
+        });
+        self.report(Activity::Users, warning.as_ref());
+
+        Ok((version.is_enabled, version.number))
     }
 
     /// Forgets what was reported of the last session.

@@ -177,7 +177,7 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&Divergence>) ->
         head.history_start = Some(HistoryStart { timeline: timeline.number, time: complete_until });
     }
     let (revision, raft_index) = (status.revision, status.applied_index);
-    let auth = Some(block_on(job.source.auth_version(&endpoint))?);
+    let auth = Some(job.read_auth_version(&endpoint)?);
     head.position = Position { revision, complete_until, raft_index, auth, ..Position::default() };
     let connection = match Connection::open(&job.source, cluster, &mut head.position) {
         Ok(connection) => connection,

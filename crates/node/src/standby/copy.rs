@@ -44,7 +44,7 @@ struct Difference {
 
 impl Job {
     pub(super) async fn copy(&self, member: &SourceMember) -> Result {
-        self.check_may_have_auth(member.client.auth_state(&member.url).await?.0)?;
+        self.check_may_have_auth(member.client.is_auth_enabled(&member.url).await?)?;
         if self.node.read(State::is_unused) {
             self.check_protection(member).await?;
         }

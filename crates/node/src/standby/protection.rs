@@ -108,7 +108,7 @@ impl Source {
     async fn examine(&self, member: &SourceMember) -> Result<Protection> {
         let SourceMember { client, url, .. } = member;
         let requires_certificates = self.refuses_strangers(member).await?;
-        let has_auth = client.auth_state(url).await?.0;
+        let has_auth = client.is_auth_enabled(url).await?;
         let has_peer_tls = (requires_certificates || has_auth) && {
             let members = client.local_members(url).await?.members;
             members.iter().flat_map(|it| &it.peer_urls).all(|it| listen_urls::is_https(it))
@@ -214,7 +214,7 @@ impl Job {
         self.check_later_auth()?;
         let options = self.source.as_ref().map(|it| &it.options);
         if options.is_some_and(|it| !it.has_certificate_users && !it.allows_weaker_protection) {
-            self.check_may_have_auth(member.client.auth_state(&member.url).await?.0)?;
+            self.check_may_have_auth(member.client.is_auth_enabled(&member.url).await?)?;
         }
         Ok(())
     }

@@ -70,13 +70,10 @@ impl SourceMember {
 
     /// Whether authentication is enabled, and the revision of the users and roles.
     pub(super) async fn auth_version(&self) -> Result<(bool, u64)> {
-        let (is_enabled, mut revision) = self.client.auth_state(&self.url).await?;
-        if revision.is_none() {
-            revision = self.client.auth_revision_metric(&self.url).await?;
-        }
+        let (is_enabled, revision) = self.client.auth_state(&self.url).await?;
         let unknown = || {
             Failure(format!(
-                "{} does not tell when its users change; upgrade it to etcd 3.4.23 or later",
+                "{} does not tell when its users change; name a URL that serves /metrics, on etcd 3.4.23 or later",
                 self.url
             ))
         };

@@ -10,6 +10,7 @@ mod stores;
 mod support;
 mod times;
 mod undelete;
+mod upstream;
 
 use std::fs;
 
