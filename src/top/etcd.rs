@@ -6,7 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_backup::{Reserve, SparingWriter};
 use quorate_client::{Client, ClientError, Status, Watch, WatchUpdate};
+use quorate_cluster::scratch_reserve_bytes;
 use quorate_engine::snapshot_file::{Checksum, ChecksumVerifier, FileError};
 use quorate_engine::usage::PrefixSums;
 use tokio::time::timeout;
@@ -18,9 +20,6 @@ use super::{OnProgress, Options, Progress, Report, Source, TopError};
 
 /// How long a member may send nothing. Quorate's engine reads all its data before the first piece.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
-/// As much again as the snapshot takes, up to this, has to stay free, because a member may have its
-/// data on the same file system.
-const MAX_RESERVE_BYTES: u64 = 256 << 20;
 
 pub(super) struct EtcdSource {
     sums: PrefixSums,
@@ -55,7 +54,7 @@ impl EtcdSource {
         let status = member.status.clone().map_err(|_| members.silence())?;
         let bytes = status.store.file_bytes.max(status.store.bytes_in_use);
         let dir = options.scratch_dir.as_path();
-        let mut file = tempfile::tempfile_in(dir)
+        let file = tempfile::tempfile_in(dir)
             .and_then(|it| it.set_permissions(Permissions::from_mode(0o600)).map(|()| it))
             .map_err(|it| TopError::Scratch(dir.to_owned(), it))?;
         check_room(&file, dir, bytes)?;
@@ -63,7 +62,7 @@ impl EtcdSource {
         on_progress(Progress::Announced { member: member.name.clone(), is_leader, bytes });
 
         let client = members.client.with_timeout(SILENCE_TIMEOUT);
-        let download = download(client, &url, &mut file, dir, &on_progress);
+        let download = download(client, &url, &file, dir, &on_progress);
         let checksum = timeout(options.command_timeout.unwrap_or(Duration::MAX), download)
             .await
             .map_err(|_| TopError::DownloadTooSlow)??;
@@ -143,7 +142,8 @@ fn check_room(file: &File, dir: &Path, snapshot_bytes: u64) -> Result<(), TopErr
     let volume =
         rustix::fs::fstatvfs(file).map_err(|it| TopError::Scratch(dir.to_owned(), it.into()))?;
     let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
-    let needed_bytes = snapshot_bytes.saturating_add(snapshot_bytes.min(MAX_RESERVE_BYTES));
+    let reserve_bytes = scratch_reserve_bytes(volume.f_blocks.saturating_mul(volume.f_frsize));
+    let needed_bytes = snapshot_bytes.saturating_add(reserve_bytes);
     if free_bytes < needed_bytes {
         return Err(TopError::NoRoom { dir: dir.to_owned(), needed_bytes, free_bytes });
     }
@@ -153,7 +153,7 @@ fn check_room(file: &File, dir: &Path, snapshot_bytes: u64) -> Result<(), TopErr
 async fn download(
     client: Client,
     url: &str,
-    file: &mut File,
+    file: &File,
     dir: &Path,
     on_progress: &OnProgress,
 ) -> Result<Checksum, TopError> {
@@ -166,6 +166,7 @@ async fn download(
     };
     let mut download = client.snapshot(url).await.map_err(failed)?;
     let (mut verifier, mut done_bytes) = (ChecksumVerifier::default(), 0);
+    let mut writer = SparingWriter::new(file, Reserve::Whole);
     while let Some(piece) = download.next_piece().await.map_err(failed)? {
         let is_first = done_bytes == 0;
         done_bytes += piece.blob.len() as u64;
@@ -174,7 +175,7 @@ async fn download(
         if is_first {
             check_room(file, dir, total_bytes)?;
         }
-        file.write_all(&piece.blob).map_err(|it| TopError::Scratch(dir.to_owned(), it))?;
+        writer.write_all(&piece.blob).map_err(|it| TopError::Scratch(dir.to_owned(), it))?;
         verifier.update(&piece.blob);
         on_progress(Progress::Advanced { activity: "downloading", done_bytes, total_bytes });
     }

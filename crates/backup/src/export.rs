@@ -10,7 +10,8 @@ use quorate_engine::snapshot_file::{
     FileFormat, MAX_REVISION, PackedWriter, Summary, merge, read_records,
 };
 
-use super::{BackupError, Reader, Resolved, Result};
+use super::room::RoomCheck;
+use super::{BackupError, Reader, Reserve, Resolved, Result};
 
 /// The TTL of a lease that was gone before the job could ask for it. Without a lease, its keys
 /// would never expire.
@@ -191,21 +192,25 @@ pub fn raised_revision(revision: i64, bump: u64) -> Result<Option<i64>> {
     Ok((bump > 0).then_some(raised))
 }
 
-/// A file that refuses to grow beyond a size.
-struct LimitedFile<'a> {
+/// A file that refuses to grow beyond a size, or into the reserve of its disk.
+pub(super) struct LimitedFile<'a> {
     file: &'a File,
     max_bytes: u64,
     is_exceeded: bool,
+    room: RoomCheck,
 }
 
 impl LimitedFile<'_> {
-    fn new(file: &File, max_bytes: u64) -> LimitedFile<'_> {
-        LimitedFile { file, max_bytes, is_exceeded: false }
+    pub(super) fn new(file: &File, max_bytes: u64) -> LimitedFile<'_> {
+        LimitedFile { file, max_bytes, is_exceeded: false, room: RoomCheck::new(Reserve::Whole) }
     }
 
     fn check_size(&mut self, bytes: u64) -> io::Result<()> {
         self.is_exceeded |= bytes > self.max_bytes;
-        if self.is_exceeded { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
+        if self.is_exceeded {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.room.allow(self.file, bytes)
     }
 }
 

@@ -12,7 +12,7 @@
 //!
 //! Compression, encryption and the snapshot format are blocking streams, so all functions here
 //! block. Their thread has to have entered a multi-threaded tokio runtime. Large data passes
-//! through files in a [`Scratch`] directory, which bounds the memory.
+//! through files in a [`Scratch`] directory, which bounds the memory. They leave a [`Reserve`] on its disk.
 
 mod alternatives;
 mod archive;
@@ -25,6 +25,7 @@ mod old_keys;
 mod reach;
 mod request;
 mod restore;
+mod room;
 mod scratch;
 pub mod setting;
 mod source;
@@ -46,6 +47,7 @@ pub use quorate_cluster::backup_job::{
 };
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Point, Reader, Resolved};
+pub use room::{Reserve, SparingWriter};
 pub use scratch::Scratch;
 pub use source::{Endpoints, Source};
 pub use store::{Location, Service, Store, StoreOptions};

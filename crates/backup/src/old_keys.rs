@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use prost::Message;
 use quorate_io::proto::mvccpb::KeyValue;
 
-use super::{Reader, Resolved, Result};
+use super::{Reader, Reserve, Resolved, Result, SparingWriter};
 
 /// The result of [`Reader::read_keys`].
 #[derive(Debug)]
@@ -37,7 +37,9 @@ impl Reader<'_> {
         resolved: &Resolved,
         is_selected: impl Fn(&KeyValue) -> bool,
     ) -> Result<OldKeys> {
-        let (mut file, mut offset) = (self.archive.scratch.file()?, 0);
+        let file = self.archive.scratch.file()?;
+        let mut writer = SparingWriter::new(&file, Reserve::Whole);
+        let mut offset = 0;
         let mut places = BTreeMap::<Box<[u8]>, Place>::new();
         self.read_records(resolved, |record| {
             let kv = &record.kv;
@@ -46,7 +48,7 @@ impl Reader<'_> {
                 return Ok(());
             }
             let bytes = kv.encode_to_vec();
-            file.write_all(&bytes)?;
+            writer.write_all(&bytes)?;
             let place = Place { offset, length: bytes.len(), create_revision: kv.create_revision };
             places.insert(kv.key[..].into(), place);
             offset += bytes.len() as u64;

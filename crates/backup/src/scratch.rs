@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use super::{BackupError, Result};
+use super::{BackupError, Location, Reserve, Result};
 
 /// A file system needs less processor time for one write of this size than for several small ones.
 pub(super) const WRITE_BUFFER_BYTES: usize = 256 << 10;
@@ -18,7 +18,7 @@ const LOCKED_MARK: &str = ".locked";
 #[derive(Clone, Debug)]
 pub struct Scratch {
     dir: PathBuf,
-    _lock: Arc<File>,
+    locked_dir: Arc<File>,
 }
 
 impl Scratch {
@@ -38,7 +38,7 @@ impl Scratch {
                 File::create(dir.path().join(LOCKED_MARK))?;
             }
             remove_abandoned(parent, lock.metadata()?.uid());
-            Ok(Scratch { dir: dir.keep(), _lock: Arc::new(lock) })
+            Ok(Scratch { dir: dir.keep(), locked_dir: Arc::new(lock) })
         };
         create().map_err(|error| {
             let (parent, kind) = (parent.display(), error.kind());
@@ -48,7 +48,8 @@ impl Scratch {
         })
     }
 
-    /// A file without a name, which disappears when it is closed.
+    /// A file without a name, which disappears when it is closed. Whoever writes it has to leave a
+    /// [`Reserve`].
     ///
     /// # Errors
     ///
@@ -66,11 +67,46 @@ impl Scratch {
         tempfile::tempdir_in(&self.dir)
     }
 
+    /// Checks that so many bytes can be added, and leave the whole reserve.
+    ///
+    /// # Errors
+    ///
+    /// If they cannot.
+    pub fn check_room(&self, bytes: u64) -> io::Result<()> {
+        Reserve::Whole.check(&self.locked_dir, bytes)
+    }
+
+    /// Checks that an object leaves the reserve, if the store is a directory on this disk. A volume that
+    /// has only the store may be filled.
+    pub(crate) fn check_room_in_store(
+        &self,
+        store: &Location,
+        bytes: u64,
+        reserve: Reserve,
+    ) -> Result<()> {
+        let Location::Path(dir) = store else { return Ok(()) };
+        let device = self.locked_dir.metadata()?.dev();
+        if !dir.metadata().is_ok_and(|metadata| metadata.dev() == device) {
+            return Ok(());
+        }
+
+        reserve.check(&self.locked_dir, bytes).map_err(|error| {
+            BackupError::Store(format!(
+                "cannot write to {store}: {error}; move the store to another disk"
+            ))
+        })
+    }
+
     /// Removes the directory, even if other threads still use it.
     pub fn remove(&self) {
         // The member of a drill may create a file meanwhile, which fails the attempt.
         let _ = (0..5).find(|_| fs::remove_dir_all(&self.dir).is_ok());
     }
+}
+
+/// Whether this is a scratch directory, or is in one.
+pub(super) fn is_scratch(path: &Path) -> bool {
+    path.iter().any(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
 /// Errors are ignored, because the next process tries again.

@@ -15,7 +15,7 @@ use quorate_io::clock::Clock;
 
 use super::scratch::WRITE_BUFFER_BYTES;
 use super::store::read_text_file;
-use super::{BackupError, Result, block_on};
+use super::{BackupError, Reserve, Result, SparingWriter, block_on};
 use crate::setting::only_with_flags;
 
 /// Short enough to change to another member before the changes are overdue.
@@ -187,8 +187,13 @@ pub(super) fn download_snapshot(
 ) -> Result<(Summary, Timestamp)> {
     let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
     let mut verifier = ChecksumVerifier::default();
-    let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &*file);
+    let mut output =
+        BufWriter::with_capacity(WRITE_BUFFER_BYTES, SparingWriter::new(&*file, Reserve::Whole));
     while let Some(piece) = block_on(download.next_piece())? {
+        // The first piece tells the length.
+        if time.is_none() {
+            Reserve::Whole.check(file, piece.remaining_bytes)?;
+        }
         time.get_or_insert_with(|| Clock.now());
         verifier.update(&piece.blob);
         output.write_all(&piece.blob)?;

@@ -8,8 +8,8 @@ use quorate_engine::snapshot_file::{
     AppendRecord, Checksum, ChecksumVerifier, FileError, merge, read_records,
 };
 
-use super::export::raised_revision;
-use super::{Archive, BackupError, Result, block_on};
+use super::export::{LimitedFile, raised_revision};
+use super::{Archive, BackupError, Reserve, Result, SparingWriter, block_on};
 use crate::setting::SNAPSHOT;
 
 impl Archive {
@@ -27,11 +27,15 @@ impl Archive {
             ))
         };
         let bytes = self.store.size(name)?.ok_or_else(|| refuse("there is no such file"))?;
-        let (mut file, mut verifier) = (self.scratch.file()?, ChecksumVerifier::default());
+        self.scratch.check_room(bytes)?;
+
+        let file = self.scratch.file()?;
+        let mut writer = SparingWriter::new(&file, Reserve::Whole);
+        let mut verifier = ChecksumVerifier::default();
         let mut parts = self.store.read_parts(name, bytes);
         while let Some(part) = block_on(parts.next()).transpose()? {
             verifier.update(&part);
-            file.write_all(&part)?;
+            writer.write_all(&part)?;
         }
         let summary = read_records(&file, |_| Ok::<_, FileError>(()))
             .map_err(|it| refuse(&it.to_string()))?;
@@ -45,6 +49,7 @@ impl Archive {
             }
         }
         let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());
+        let output = &mut LimitedFile::new(output, u64::MAX);
         merge(&file, output, raised_revision(summary.revision, bump)?, |_| true, leases)?;
         Ok(summary.revision)
     }

@@ -19,9 +19,9 @@ use quorate_io::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::export::raised_revision;
+use super::export::{LimitedFile, raised_revision};
 use super::source::{SCAN_TIMEOUT, download_snapshot};
-use super::{BackupError, Result, Scratch, block_on};
+use super::{BackupError, Reserve, Result, Scratch, block_on};
 
 /// The warning for a snapshot of a cluster with that alarm.
 pub const LOST_ALARM_WARNING: &str =
@@ -140,6 +140,7 @@ impl TemporaryMember {
         let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file, &mut pacer)?;
         drop(self);
         let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());
+        let output = &mut LimitedFile::new(output, u64::MAX);
         merge(&file, output, raised_revision(summary.revision, bump)?, |_| true, leases)?;
         Ok(summary.revision)
     }
@@ -157,6 +158,8 @@ fn create_certificate(dir: &Path) -> Result<Tls, TlsError> {
 struct Process {
     child: Child,
     log: PathBuf,
+    /// Its working directory, to which it writes all its data.
+    dir: File,
 }
 
 impl Process {
@@ -167,13 +170,19 @@ impl Process {
         command.args(arguments.split(' ')).args(more).current_dir(dir).env_clear();
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?);
         let failed = |it: io::Error| BackupError::Drill(format!("cannot start a member: {it}"));
-        Ok(Process { child: command.spawn().map_err(failed)?, log })
+
+        let dir = File::open(dir)?;
+        Reserve::Whole.check(&dir, 0)?;
+        Ok(Process { child: command.spawn().map_err(failed)?, log, dir })
     }
 
-    /// `is_done` is told whether the process has ended successfully.
+    /// `is_done` is told whether the process has ended successfully. The wait fails as soon as the
+    /// disk has only its reserve left, and the caller then drops the process.
     fn wait_until(&mut self, is_done: impl Fn(bool) -> bool) -> Result<()> {
         let deadline = Clock.monotonic().plus(STEP_TIMEOUT);
         loop {
+            Reserve::Whole.check(&self.dir, 0)?;
+
             let status = self.child.try_wait()?;
             if is_done(status.is_some_and(|it| it.success())) {
                 return Ok(());
@@ -184,7 +193,7 @@ impl Process {
                 let line = log.lines().last().unwrap_or_default();
                 return Err(BackupError::Drill(format!("the restore failed ({status}): {line}")));
             }
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(Duration::from_millis(20));
         }
     }
 }

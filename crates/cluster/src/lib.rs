@@ -57,6 +57,6 @@ pub use setting::{
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
 pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
-pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy};
+pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes};
 pub use version::{EtcdRelease, EtcdVersion};
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode, is_loopback_url};

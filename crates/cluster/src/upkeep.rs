@@ -85,6 +85,12 @@ impl DailyWindow {
     }
 }
 
+/// How much of a file system Quorate's temporary files leave free. It is more than the planner needs to
+/// keep `NOSPACE` disarmed (safety 48), and on a usual disk it holds eight segments of etcd's log.
+pub fn scratch_reserve_bytes(capacity_bytes: u64) -> u64 {
+    (capacity_bytes / 5).min(512 << 20)
+}
+
 /// The file system that holds the data of a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

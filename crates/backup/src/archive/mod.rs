@@ -42,7 +42,7 @@ use self::segment_cache::FileRange;
 pub(super) use self::segment_cache::SegmentCache;
 pub(super) use self::segment_writer::SegmentWriter;
 use super::scratch::WRITE_BUFFER_BYTES;
-use super::{BackupError, Result, Scratch, Store, block_on};
+use super::{BackupError, Reserve, Result, Scratch, SparingWriter, Store, block_on};
 use crate::Timeline;
 
 /// The number of this format. Each JSON object has it.
@@ -145,7 +145,8 @@ impl Archive {
         content: impl Read,
     ) -> Result<(Object, File)> {
         let file = self.scratch.file()?;
-        let buffered = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
+        let buffered =
+            BufWriter::with_capacity(WRITE_BUFFER_BYTES, SparingWriter::new(&file, Reserve::Whole));
         let mut output = ChecksumWriter::new(timeline, &object, buffered);
         let mut encoder = self.keys.encoder(&mut output)?;
         io::copy(&mut BufReader::with_capacity(READ_BUFFER_BYTES, content), encoder.input())?;
@@ -208,7 +209,10 @@ impl Archive {
         let mut download = Download::new(&self.store, &name, timeline, full);
         let decoded =
             self.keys.decode(&name, &mut download, full.is_encrypted).and_then(|mut it| {
-                let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
+                let mut output = BufWriter::with_capacity(
+                    WRITE_BUFFER_BYTES,
+                    SparingWriter::new(&file, Reserve::Whole),
+                );
                 io::copy(&mut it, &mut output)?;
                 Ok(output.flush()?)
             });

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Object;
-use crate::Scratch;
 use crate::job::MIN_CHANGES_FOR_FULL_BYTES;
+use crate::{Reserve, Scratch};
 
 /// See [the module](self).
 #[derive(Debug)]
@@ -89,6 +89,7 @@ impl Read for FileRange {
 
 impl Write for FileRange {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Reserve::Whole.check(&self.file, bytes.len() as u64)?;
         let written = self.file.write_at(&bytes[..self.limit(bytes.len())], self.range.start)?;
         self.range.start += written as u64;
         Ok(written)

@@ -13,7 +13,7 @@ use super::keys::{Encoder, Keys};
 use super::object::{ChecksumWriter, Content, Object};
 use super::{Change, READ_BUFFER_BYTES};
 use crate::scratch::WRITE_BUFFER_BYTES;
-use crate::{Scratch, Timeline};
+use crate::{Reserve, Scratch, SparingWriter, Timeline};
 
 /// More of an incomplete revision is moved to a file, because one revision can delete all keys.
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
@@ -25,7 +25,7 @@ pub(crate) struct SegmentWriter<'a> {
     scratch: &'a Scratch,
     timeline: Timeline,
     /// The complete revisions since the last segment.
-    open: Option<(Object, Encoder<BufWriter<File>>)>,
+    open: Option<(Object, Encoder<BufWriter<SparingWriter<File>>>)>,
     /// Their length before compression.
     bytes: u64,
     /// The earlier changes of the incomplete revision, if it is large.
@@ -49,6 +49,7 @@ impl<'a> SegmentWriter<'a> {
     pub(crate) fn add(&mut self, change: &Change) -> io::Result<()> {
         if self.buffer.len() >= MAX_BUFFERED_BYTES {
             let file = self.overflow.take().map_or_else(|| self.scratch.file(), Ok)?;
+            Reserve::Quarter.check(&file, self.buffer.len() as u64)?;
             self.overflow.insert(file).write_all(&self.buffer)?;
             self.buffer.clear();
         }
@@ -60,7 +61,8 @@ impl<'a> SegmentWriter<'a> {
         let (object, encoder) = match &mut self.open {
             Some(open) => open,
             none => {
-                let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, self.scratch.file()?);
+                let file = SparingWriter::new(self.scratch.file()?, Reserve::Quarter);
+                let file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
                 let object = Object::new(Content::Segment(revision), revision, time);
                 none.insert((object, self.keys.encoder(file)?))
             }
@@ -90,7 +92,7 @@ impl<'a> SegmentWriter<'a> {
         self.bytes = 0;
         // One large value would otherwise keep its memory for as long as the job runs.
         self.buffer.shrink_to(MAX_BUFFERED_BYTES);
-        let file = encoder.finish()?.into_inner().map_err(IntoInnerError::into_error)?;
+        let file = encoder.finish()?.into_inner().map_err(IntoInnerError::into_error)?.into_file();
         // The checksum begins with the segment's last revision, which is known only now.
         let mut checksum = ChecksumWriter::new(self.timeline, &object, io::sink());
         let bytes = copy_file(&file, &mut checksum)?;

@@ -10,7 +10,7 @@ use std::io::{BufReader, BufWriter, Read, Seek, Write};
 
 use quorate_engine::snapshot_file::read_stored_records;
 
-use crate::{Result, Scratch};
+use crate::{Reserve, Result, Scratch, SparingWriter};
 
 /// The keys are divided into groups of about this many records, to bound the memory.
 const RECORDS_PER_PASS: usize = 100_000;
@@ -36,7 +36,7 @@ pub(super) fn etcd_hash(file: &File, compacted: i64, scratch: &Scratch) -> Resul
 /// For each record up to a revision, whether it is the value of its key at that revision.
 fn current_records(file: &File, revision: i64, scratch: &Scratch) -> Result<Vec<bool>> {
     let (key_hashes, hasher, mut is_current) = (scratch.file()?, RandomState::new(), Vec::new());
-    let mut output = BufWriter::new(&key_hashes);
+    let mut output = BufWriter::new(SparingWriter::new(&key_hashes, Reserve::Whole));
     read_stored_records(file, |record| {
         if record.revision > revision {
             return Ok(());

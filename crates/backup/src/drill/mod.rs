@@ -129,6 +129,9 @@ impl Drill<'_> {
         let is_of_etcd =
             read_bookkeeping(&resolved.snapshot).is_ok_and(|it| it.cluster_version.is_some());
         let format = if is_of_etcd { FileFormat::Etcd } else { FileFormat::Packed };
+        if is_of_etcd {
+            scratch.check_room(resolved.snapshot.metadata()?.len())?;
+        }
         let Exported { bytes, compacted, .. } = self.reader.export(&resolved, &file, format, 0)?;
         let (full_time, etcd_file) = (resolved.full.time, Some(file).filter(|_| is_of_etcd));
         // The member needs the room of the downloads.

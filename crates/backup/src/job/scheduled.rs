@@ -18,7 +18,7 @@ use super::session::Session;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
 use crate::archive::{Content, FullSizes, Head, Object};
 use crate::source::download_snapshot;
-use crate::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
+use crate::{BackupError, Comparison, Drill, DrillReport, Reader, Reserve, Result, Schedule};
 
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
@@ -141,6 +141,7 @@ fn take_full(
         return Err(BackupError::Cluster("the timeline has ended".to_owned()));
     }
     session.claim.check(archive)?;
+    archive.scratch.check_room_in_store(archive.store.location(), full.bytes, Reserve::Whole)?;
     archive.store.upload(&full.name(timeline), pacer.reader(file))?;
     tracing::info!(revision = full.revision, bytes = full.bytes, "stored a full backup");
     session.is_full_requested.store(false, Ordering::SeqCst);
@@ -165,6 +166,9 @@ fn record_kind(session: &Session, time: Timestamp, is_extra: bool) {
 fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Result<(Object, File)> {
     let source = &session.job.source;
     let (endpoint, status) = source.healthy_members_of(session.timeline.cluster)?.swap_remove(0);
+    // A member is not made to read all its data for a file that cannot be kept.
+    session.job.archive.scratch.check_room(status.store.bytes_in_use)?;
+
     let mut file = session.job.archive.scratch.file()?;
     // The revision is read from the file, because the member's may have advanced since its status.
     let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file, pacer)?;
@@ -189,6 +193,10 @@ fn is_drill_due(session: &Session) -> bool {
 
 fn run_drill(session: &Session) -> Result<()> {
     let (job, _lock) = (&session.job, session.objects_lock.lock());
+    // Otherwise each attempt would download all objects before it finds that it has no room.
+    let sizes = session.head.lock().last_full_sizes;
+    job.archive.scratch.check_room(sizes.map_or(0, |sizes| sizes.data_bytes))?;
+
     // A restore has only the files and the listing, and nothing that this process remembers.
     let (archive, timeline) = (job.archive.reopen()?, session.timeline);
     if !archive.clusters()?.contains(&timeline.cluster)

@@ -8,7 +8,7 @@ use super::connection::compaction_reason;
 use super::session::Session;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
 use crate::archive::{Object, Position};
-use crate::{BackupError, Gap, Result};
+use crate::{BackupError, Gap, Reserve, Result};
 
 /// The position that the collector has reached, and the changes that led to it, if any.
 pub(super) struct Batch {
@@ -53,6 +53,11 @@ fn store(session: &Session, batch: Option<&Batch>) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     session.claim.renew(archive)?;
     if let Some((object, file)) = batch.and_then(|it| it.segment.as_ref()) {
+        archive.scratch.check_room_in_store(
+            archive.store.location(),
+            object.bytes,
+            Reserve::Quarter,
+        )?;
         let upload = || archive.store.upload(&object.name(timeline), file);
         session.claim.renew_during(&session.job, upload)?;
     }

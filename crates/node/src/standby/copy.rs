@@ -9,6 +9,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use quorate_cluster::scratch_reserve_bytes;
 use quorate_engine::apply::moves::{Batch, CopyEnd, MoveStep};
 use quorate_engine::apply::{AuthData, State};
 use quorate_engine::mvcc::{
@@ -118,8 +119,7 @@ impl Job {
     }
 
     fn check_disk(&self, bytes: u64) -> Result {
-        let disk = rustix::fs::statvfs(&self.home)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) > bytes + bytes / 8 {
+        if leaves_reserve(&File::open(&self.home)?, bytes)? {
             return Ok(());
         }
         fail(format!(
@@ -143,6 +143,13 @@ impl Job {
     }
 }
 
+/// Whether the member still has room for its own log after so many more bytes on this file's disk.
+fn leaves_reserve(file: &File, bytes: u64) -> Result<bool> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    let reserve_bytes = scratch_reserve_bytes(disk.f_blocks.saturating_mul(disk.f_frsize));
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize) > bytes.saturating_add(reserve_bytes))
+}
+
 fn store_snapshot(
     mut file: File,
     mut pieces: mpsc::Receiver<Bytes>,
@@ -156,6 +163,9 @@ fn store_snapshot(
         if unsynced_bytes >= SYNC_BYTES {
             file.sync_data()?;
             unsynced_bytes = 0;
+            if !leaves_reserve(&file, SYNC_BYTES as u64)? {
+                return fail(format!("the disk has no room for the snapshot of {url}; enlarge it"));
+            }
         }
     }
     if verifier.finish() != Checksum::Valid {

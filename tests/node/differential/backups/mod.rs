@@ -5,6 +5,7 @@ mod faults;
 mod keys;
 mod quirks;
 mod restore_time;
+mod room;
 mod s3;
 mod stores;
 mod support;
