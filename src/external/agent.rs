@@ -11,6 +11,7 @@ use quorate_cluster::spec::{AuthSpec, ClusterSpec, EtcdCluster, check_same_clust
 use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
+use quorate_node::upstream::replaced_database::keep_durable;
 use quorate_plan::report::external::Contact;
 use quorate_plan::report::{self, Facts};
 use quorate_plan::security::SecurityProgress;
@@ -19,6 +20,7 @@ use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::not_now;
 use quorate_reconcile::metrics::Metrics;
 use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_turn};
+use tokio::task::JoinSet;
 
 use super::agents::{Page, PageServer};
 use super::home::{LastMembers, backup_job_command, is_care_home};
@@ -90,6 +92,7 @@ pub(crate) async fn run(
         local,
         connection: None,
         server: PageServer::default(),
+        database_sync: JoinSet::new(),
         statuses: [].into(),
     };
     run.write_state(None, &agent.local)?;
@@ -144,6 +147,8 @@ struct Agent {
     /// `None` while the files that the spec names cannot be read, as after `kubeadm reset`.
     connection: Option<Connection>,
     server: PageServer,
+    /// Makes a defragmentation of the member on this host durable.
+    database_sync: JoinSet<()>,
     statuses: std::collections::BTreeMap<NodeName, LastStatus>,
 }
 
@@ -174,6 +179,8 @@ impl Agent {
         }
         let mut observer = Observer::of_spec(&self.spec, &self.home)?;
         observer.purpose = Purpose::Agent;
+        self.database_sync =
+            observer.endpoints.data_dir.iter().cloned().map(keep_durable).collect();
         let client = observer.client.sharing_connections(TimeLimit::Change);
         self.connection = Some(Connection { observer, client, loaded_at: now, is_refused: false });
         self.server.close().await;
@@ -214,7 +221,7 @@ impl Platform for Agent {
 
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
         self.connect().await.map_err(|it| RunError::Other(it.into()))?;
-        let Agent { spec, kept_sections, home, local, connection, server, statuses } = self;
+        let Agent { spec, kept_sections, home, local, connection, server, statuses, .. } = self;
         let Some(Connection { observer, client, is_refused, .. }) = connection else {
             return Err(RunError::Other("the agent is not connected".into()));
         };

@@ -51,3 +51,15 @@ fn an_etcd_that_skips_a_version_neither_founds_nor_restarts_nor_joins() {
     record_served_version(&second.home, Cluster::founder(second), release);
     run_newer(second, cluster.start(second)).is(ExitKind::Unknown).says("the engine ended");
 }
+
+#[test]
+fn the_file_that_a_defragmentation_leaves_is_synced() {
+    let cluster = Cluster::running(Engine::Etcd, 1);
+    let node = &cluster.nodes[0];
+    let is_synced = || node.said().contains("the new file is synced");
+    node.ask(&["put", "key", "value"]);
+    assert!(!is_synced());
+
+    node.ask(&["defrag"]);
+    eventually("the directory to be synced", || is_synced().then_some(()));
+}

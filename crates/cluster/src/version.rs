@@ -83,29 +83,42 @@ impl EtcdRelease {
     }
 
     /// The worst fault of this release that can lose or corrupt data, and the first release without any.
+    /// No release of 3.4 is without one.
     ///
-    /// Source: etcd's changelogs, and its issues 13766, 14370, 14571, 14685 and 20271.
+    /// Source: etcd's changelogs, its issues 13766, 14370, 14571, 14685 and 20271, and `defrag` in the
+    /// `backend.go` of each release.
     pub fn known_fault(self) -> Option<(&'static str, &'static str)> {
-        const DEFRAGMENTATION_RACE: &str =
-            "a member that is defragmented while it gets a snapshot can corrupt its data";
-        Some(match (self.version, self.patch?) {
-            (EtcdVersion(3, 4), ..20) => {
-                ("a crash can lose an acknowledged write while there is only one member", "3.4.38")
-            }
-            (EtcdVersion(3, 4), 20..22) => {
-                ("with authentication, a new member can get other data than the rest", "3.4.38")
-            }
-            (EtcdVersion(3, 5), ..3) => {
-                ("a member that is killed under load can lack committed writes", "3.5.23")
-            }
-            (EtcdVersion(3, 5), 3..6) => {
-                ("a crash during a defragmentation can make the members differ", "3.5.23")
-            }
-            (EtcdVersion(3, 4), ..38) => (DEFRAGMENTATION_RACE, "3.4.38"),
-            (EtcdVersion(3, 5), ..23) => (DEFRAGMENTATION_RACE, "3.5.23"),
-            (EtcdVersion(3, 6), ..5) => (DEFRAGMENTATION_RACE, "3.6.5"),
+        let patch = self.patch?;
+        let (first_good_patch, fixed_in) = match self.version {
+            EtcdVersion(3, 4) => (u32::MAX, "3.5.37"),
+            EtcdVersion(3, 5) => (37, "3.5.37"),
+            EtcdVersion(3, 6) => (18, "3.6.18"),
+            EtcdVersion(3, 7) => (5, "3.7.5"),
             _ => return None,
-        })
+        };
+        let fault = match (self.version.1, patch) {
+            (4, ..21) => "a crash can lose an acknowledged write while there is only one member",
+            (4, 21) => "with authentication, a new member can get other data than the rest",
+            (5, ..3) => "a member that is killed under load can lack committed writes",
+            (5, 3..6) => "a crash during a defragmentation can make the members differ",
+            (4, ..38) | (5, ..23) | (6, ..5) => {
+                "a member that is defragmented while it gets a snapshot can corrupt its data"
+            }
+            _ => "a power loss soon after a defragmentation can bring back a member's former file",
+        };
+        (patch < first_good_patch).then_some((fault, fixed_in))
+    }
+
+    /// If a crash during a defragmentation can corrupt this release, the first one without that fault.
+    /// Unlike the other faults of a defragmentation, nothing outside of etcd prevents it (safety 47).
+    ///
+    /// Source: etcd's pull requests 11613 and 14733.
+    pub fn first_safe_to_defragment(self) -> Option<&'static str> {
+        match (self.version, self.patch.unwrap_or(0)) {
+            (EtcdVersion(3, 4), ..4) => Some("3.4.4"),
+            (EtcdVersion(3, 5), ..6) => Some("3.5.6"),
+            _ => None,
+        }
     }
 
     /// Checks that a cluster with a member of this release may be upgraded to `engine`.

@@ -1,7 +1,8 @@
 //! How much room is left in the quota and on the volumes, and what a defragmentation needs.
 
 use quorate_cluster::{
-    Alarm, DataVolume, ExitKind, Member, NodeName, Observed, ObservedStore, Wanted, quorum,
+    Alarm, DataVolume, EtcdRelease, ExitKind, Member, NodeName, Observed, ObservedStore, Wanted,
+    quorum,
 };
 
 use super::view::ClusterView;
@@ -147,10 +148,10 @@ impl ClusterView<'_> {
         node: &NodeName,
         store: &ObservedStore,
     ) -> Option<String> {
-        let patch = store.version.strip_prefix("3.5.").map(|it| it.parse::<u32>().unwrap_or(0));
-        if patch.is_some_and(|it| it < 6) {
+        let release = EtcdRelease::from_number(&store.version);
+        if let Some(fixed_in) = release.and_then(EtcdRelease::first_safe_to_defragment) {
             return Some(format!(
-                "a crash during a defragmentation can corrupt etcd {}, so upgrade it to 3.5.6 or \
+                "a crash during a defragmentation can corrupt etcd {}, so upgrade it to {fixed_in} or \
                  later",
                 store.version
             ));

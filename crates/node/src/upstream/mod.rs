@@ -9,6 +9,7 @@ pub mod log_monitor;
 mod log_relay;
 pub mod messages;
 mod plain_text;
+pub mod replaced_database;
 pub mod v2_requests;
 
 use std::process::ExitStatus;
@@ -123,6 +124,7 @@ impl NodeProcess {
     ) -> Result<(ExitStatus, bool), StartRefusal> {
         let (findings, mut tasks) =
             (follower.as_ref().map(|it| it.findings.subscribe()), JoinSet::new());
+        tasks.spawn(replaced_database::keep_durable(self.home.data_dir()));
         let mut data = DataWatch::new(self.home.data_dir());
         let mut monitor = LogMonitor::new(from);
         let mut relay = LogRelay::new(from);

@@ -364,19 +364,24 @@ fn membership(situation: Situation<'_>) -> Vec<Problem> {
     problems
 }
 
-fn versions(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+fn versions(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     for (node, store) in &observed.stores {
         nodes.entry(store.version.escape_debug().to_string()).or_default().push(node);
     }
-    let faults = nodes.iter().filter_map(|(version, nodes)| {
+    // The embedded engine reports the version of etcd whose API it has, and has none of its faults.
+    let is_embedded = |node: &&NodeName| {
+        facts.external.members.get(*node).is_some_and(|member| member.is_embedded)
+    };
+    let upstream = nodes.iter().filter(|(_, nodes)| !nodes.iter().all(is_embedded));
+    let faults = upstream.filter_map(|(version, nodes)| {
         let (fault, fixed_in) = EtcdRelease::from_number(version)?.known_fault()?;
         let cause = format!(
             "etcd {version} runs on {}, and in that release {fault}",
             comma_separated(nodes)
         );
         let fix = format!(
-            "save a snapshot, and upgrade one member after the other to the newest patch release, at least {fixed_in}"
+            "save a snapshot, and upgrade one member after the other to {fixed_in} or later"
         );
         Some(
             Problem::new(ProblemKind::FaultyRelease, cause)

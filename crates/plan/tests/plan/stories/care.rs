@@ -19,7 +19,7 @@ fn store(used_percent: u64, file_percent: u64, alarms: &[Alarm]) -> ObservedStor
         file_bytes: file_percent * PERCENT,
         quota_bytes: Some(100 * PERCENT),
         revision: 2000,
-        version: "3.6.5".into(),
+        version: "3.6.18".into(),
         alarms: alarms.iter().copied().collect(),
         ..ObservedStore::default()
     }
@@ -120,18 +120,55 @@ fn a_member_compacts_only_during_its_alarm_and_never_ends_a_fence() {
 #[test]
 fn a_release_is_faulty_up_to_the_one_with_the_fix() {
     for (version, fixed_in) in [
-        ("3.4.0", Some("3.4.38")),
-        ("3.4.37", Some("3.4.38")),
-        ("3.4.38", None),
-        ("3.5.0", Some("3.5.23")),
-        ("3.5.22", Some("3.5.23")),
-        ("3.5.23", None),
-        ("3.6.4", Some("3.6.5")),
-        ("3.6.5", None),
-        ("3.7.0", None),
+        ("3.4.0", Some("3.5.37")),
+        ("3.4.45", Some("3.5.37")),
+        ("3.5.0", Some("3.5.37")),
+        ("3.5.36", Some("3.5.37")),
+        ("3.5.37", None),
+        ("3.6.17", Some("3.6.18")),
+        ("3.6.18", None),
+        ("3.7.4", Some("3.7.5")),
+        ("3.7.5", None),
+        ("3.8.0", None),
     ] {
         let fault = EtcdRelease::from_number(version).and_then(EtcdRelease::known_fault);
         assert_eq!(fault.map(|it| it.1), fixed_in, "{version}");
+    }
+}
+
+#[test]
+fn only_the_first_releases_of_3_4_and_3_5_are_never_defragmented() {
+    for (version, is_defragmented) in
+        [("3.4.3", false), ("3.4.4", true), ("3.5.5", false), ("3.5.6", true), ("3.7.0", true)]
+    {
+        let paper = with_agents(&ObservedStore { version: version.into(), ..store(10, 60, &[]) });
+        assert_eq!(matches!(step(&paper), CareStep::Defragment(..)), is_defragmented, "{version}");
+    }
+}
+
+#[test]
+fn the_embedded_engine_has_no_fault_of_the_release_whose_version_it_reports() {
+    for is_embedded in [false, true] {
+        let mut paper =
+            with_agents(&ObservedStore { version: "3.7.3".into(), ..store(10, 10, &[]) });
+        let members = (1..=3).map(|number| {
+            let member = ExternalMember {
+                entry: paper.member(number).clone(),
+                url: None,
+                contact: Contact::Answers,
+                is_lagging: false,
+                has_slow_link: false,
+                is_embedded,
+            };
+            (name(number), member)
+        });
+        let facts = Facts {
+            platform: Platform::External(External::default()),
+            external: ExternalFacts { members: members.collect(), ..ExternalFacts::default() },
+            ..Facts::default()
+        };
+        let report = Report::new(&paper.wanted, &paper.seen, Step::Done, &facts);
+        assert_eq!(report.problem(ProblemKind::FaultyRelease).is_none(), is_embedded);
     }
 }
 
