@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::str::FromStr;
 
 use quorate_cluster::render::{NodeConfig, env_name};
-use quorate_cluster::{Exit, ExitKind, FoundingId, HAS_AUTH_VARIABLE, MemberId};
+use quorate_cluster::{AVOIDS_V2_VARIABLE, Exit, ExitKind, FoundingId, MemberId};
 use quorate_engine::log::Entry;
 use quorate_engine::platform::sockets::FILE_LIMIT_ADVICE;
 use quorate_io::clock::Clock;
@@ -290,7 +290,7 @@ fn read_setup(
         discovery,
         forces_new_cluster,
         imports_etcd: args.imports_etcd,
-        has_auth: std::env::var(HAS_AUTH_VARIABLE).is_ok_and(|it| it == "true"),
+        avoids_v2_api: std::env::var(AVOIDS_V2_VARIABLE).is_ok_and(|it| it == "true"),
         restore_file: args.restore_file.clone(),
         request: StartRequest {
             founding: args.founding_id,

@@ -127,9 +127,11 @@ impl Agent {
             status.add_declared(declared);
             status
         });
+        let recorded_auth = auth.clone().or(self.observer.progress().auth);
         // The job's command depends on the first of these files.
         let home = self.observer.home.clone();
-        let recorded = home.update_status(tls.as_ref()).and(home.update_status(auth.as_ref()));
+        let recorded =
+            home.update_status(tls.as_ref()).and(home.update_status(recorded_auth.as_ref()));
 
         // A host that was removed takes no backups. One that was left behind by a recovery does so
         // only while its cluster accepts writes, because a person may choose to keep that one.

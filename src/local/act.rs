@@ -354,14 +354,14 @@ impl LocalExecutor {
         home.create()?;
         let text = render::print_env(config)
             .map_err(|source| LocalError::Config { path: home.config_env_path(), source })?;
+        // A status that cannot be read may have said that authentication is enabled.
+        let auth = self.home.read_status::<quorate_cluster::auth::AuthStatus>();
+        let avoids_v2_api = auth.map_or(true, |auth| wanted.avoids_v2_api(auth.as_ref()));
         let mut environment: BTreeMap<_, _> = config
             .settings()
             .into_iter()
             .map(|(flag, value)| (render::env_name(&flag), value))
-            .chain([(
-                quorate_cluster::HAS_AUTH_VARIABLE.to_owned(),
-                wanted.options.has_auth.to_string(),
-            )])
+            .chain([(quorate_cluster::AVOIDS_V2_VARIABLE.to_owned(), avoids_v2_api.to_string())])
             .collect();
         let engine = self.engine_in_force();
         let is_taken_back = change_trial::record_start(&home, &engine, config, &wanted.rollout)?;

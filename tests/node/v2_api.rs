@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
-use quorate_cluster::{EtcdVersion, ExitKind, HAS_AUTH_VARIABLE, V2Api};
+use quorate_cluster::{AVOIDS_V2_VARIABLE, EtcdVersion, ExitKind, V2Api};
 use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::wal;
 
@@ -24,7 +24,7 @@ fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snaps
     let node = &cluster.nodes[0];
     let restart = |start: Start| {
         node.stop();
-        node.run(start.set(HAS_AUTH_VARIABLE, "true"));
+        node.run(start.set(AVOIDS_V2_VARIABLE, "true"));
         node.serves();
         (calls_v2(node, &["ls"]), node.state().unwrap().etcd.unwrap().v2_api)
     };

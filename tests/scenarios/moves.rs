@@ -153,11 +153,13 @@ fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty(engine
 }
 
 fn clients_move_to_a_standby_and_back_without_a_lost_write(engine: Engine) {
-    let source = Cluster::ready_on(engine, 1);
-    source.etcdctl_says(3, &["put", "deleted", "during the gap"]);
+    let source = Cluster::declared_on(engine, 1);
     // The watch of the source's backup job is no client that bypasses the relay.
     let store = tempfile::tempdir().unwrap();
     source.declare(&[&format!("backup: {{store: {{path: {}}}}}", store.path().display())]);
+    source.up();
+    source.healed();
+    source.etcdctl_says(3, &["put", "deleted", "during the gap"]);
     let standby = Cluster::declared_on(Engine::Embedded, 3);
     let relay = format!("standby: {{endpoints: {:?}, clients: Relay}}", source.endpoints());
     standby.declare(&[&relay]);

@@ -33,6 +33,7 @@ mod store;
 mod stored_snapshot;
 mod temporary_member;
 pub mod undelete;
+mod v2_keys;
 
 pub use archive::{Archive, Catalog, Keys, Retention};
 pub use destination::{Destination, KeyState, PutOutcome};
@@ -43,7 +44,7 @@ pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
 pub use quorate_cluster::backup_job::{
     Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
-    RestoreReport, Timeline,
+    RestoreReport, Timeline, V2_KEYS_WARNING,
 };
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Point, Reader, Resolved};

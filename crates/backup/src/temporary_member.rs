@@ -9,7 +9,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_client::peer::PeerClient;
 use quorate_client::{Client, Refusal};
 use quorate_cluster::auth::ROOT;
 use quorate_engine::pacer::Pacer;
@@ -17,7 +16,6 @@ use quorate_engine::snapshot_file::{AppendRecord, merge};
 use quorate_io::clock::Clock;
 use quorate_io::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 
 use super::export::{LimitedFile, raised_revision};
 use super::source::{SCAN_TIMEOUT, download_snapshot};
@@ -38,7 +36,6 @@ const HOST: &str = "127.0.0.1";
 pub struct TemporaryMember {
     pub(super) client: Client,
     pub(super) endpoint: String,
-    tls: Tls,
     _process: Process,
 }
 
@@ -97,34 +94,25 @@ impl TemporaryMember {
         );
         drop(ports);
         let mut process = Process::spawn(program, dir, &node, flags)?;
-        let client = Client::with_tls(SCAN_TIMEOUT, tls.clone());
+        let client = Client::with_tls(SCAN_TIMEOUT, tls);
         process.wait_until(|_| {
             // With this alarm a member refuses reads, but still sends snapshots.
             let error = block_on(client.get(&endpoint, &[0], false)).err();
             error.is_none_or(|it| it.refusal() == Some(Refusal::Corrupt))
         })?;
-        Ok(TemporaryMember { client, endpoint, tls, _process: process })
+        Ok(TemporaryMember { client, endpoint, _process: process })
     }
 
     /// Says what an upstream etcd has that its snapshot will lack.
     pub fn find_losses(&self) -> Vec<String> {
         let read = block_on(self.client.get(&self.endpoint, &[0], false));
         let is_corrupt = read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt));
+        let may_have_v2_keys = block_on(self.client.serves_v2_keys(&self.endpoint)) != Some(false);
         let losses = [
             (is_corrupt, LOST_ALARM_WARNING),
-            (self.may_have_v2_keys(), "the cluster has keys of the v2 API, which a snapshot lacks"),
+            (may_have_v2_keys, "the cluster has keys of the v2 API, which a snapshot lacks"),
         ];
         losses.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect()
-    }
-
-    /// An answer that is refused or too long counts as keys.
-    fn may_have_v2_keys(&self) -> bool {
-        let (client, url) =
-            (PeerClient::new(self.tls.clone()), format!("{}/v2/keys/", self.endpoint));
-        let is_empty = |root: Value| root["node"].is_object() && root["node"]["nodes"].is_null();
-        !block_on(client.http_get(&url, SCAN_TIMEOUT)).is_ok_and(|it| {
-            it.status == 404 || serde_json::from_slice(&it.body).is_ok_and(is_empty)
-        })
     }
 
     /// Writes the member's snapshot to the empty `output`, and returns its revision. Unless `bump`

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::MemberId;
 use quorate_io::tls::{Expiry, HttpVersions, find_rejection};
+use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
 use super::peer::{HttpAnswer, PeerClient, url_under};
@@ -62,6 +63,21 @@ impl Client {
             200 => Some(true),
             404 => Some(false),
             _ => None,
+        }
+    }
+
+    /// Whether an upstream etcd serves keys of its v2 API; `None` if it does not tell. A list that is
+    /// refused or too long counts as keys. etcd answers from its own state, and adds nothing to the log.
+    pub async fn serves_v2_keys(&self, endpoint: &str) -> Option<bool> {
+        if !self.serves_v2_api(endpoint).await? {
+            return Some(false);
+        }
+
+        let is_empty = |root: Value| root["node"].is_object() && root["node"]["nodes"].is_null();
+        match self.read_page(endpoint, "v2/keys/").await {
+            Ok(page) => Some(!serde_json::from_slice(&page.body).is_ok_and(is_empty)),
+            Err(ClientError::BadAnswer { .. }) => Some(true),
+            Err(_) => None,
         }
     }
 

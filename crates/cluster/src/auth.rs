@@ -171,6 +171,13 @@ impl AuthStatus {
         (self.problem, self.fault) = (fault.as_ref().map(Fault::to_string), fault);
     }
 
+    /// What stays recorded once the spec has no `auth`: only that authentication is still enabled, which
+    /// keeps etcd's v2 API off (safety 41).
+    pub fn without_section(&self) -> Option<AuthStatus> {
+        let phase = AuthPhase::Applied;
+        self.enabled.then(|| AuthStatus { enabled: true, phase, ..AuthStatus::default() })
+    }
+
     /// Adds the names that the spec declares.
     pub fn add_declared(&mut self, spec: &AuthSpec) {
         self.roles.extend(spec.roles.iter().map(|it| it.name.clone()));

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, MemberId, Timestamp};
 
+/// What the job and `quorate backup verify` say of a cluster with such keys.
+pub const V2_KEYS_WARNING: &str = "the cluster has keys of etcd's v2 API, which are missing from the backups; move them to the v3 API";
+
 /// What the job reports at `/state`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -134,6 +137,9 @@ pub struct DrillReport {
     /// Says so if the key of older fulls is missing. That may be intended, so the drill still passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Whether the cluster has keys of the v2 API. No backup can have them, so this is no failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_v2_keys: bool,
     /// What can be restored from the intact objects.
     pub good: Vec<RestorableRange>,
     /// The restore of the last good revision; `None` if there is none.

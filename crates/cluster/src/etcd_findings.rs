@@ -2,11 +2,42 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Wanted;
+use super::auth::AuthStatus;
+use super::spec::{BackupSpec, ClusterSpec};
+use super::{Defaults, Wanted};
 
-/// Tells a node that its cluster has `spec.auth`, if it is `true`. This is no setting, because a
-/// release that does not know a setting cannot read a configuration that has it.
-pub const HAS_AUTH_VARIABLE: &str = "QUORATE_HAS_AUTH";
+/// Tells a node to leave etcd's v2 API off unless it has keys, if it is `true`. This is no setting, because
+/// a release that does not know a setting cannot read a configuration that has it. It keeps the name under
+/// which earlier releases know it, so that their nodes obey it too.
+pub const AVOIDS_V2_VARIABLE: &str = "QUORATE_HAS_AUTH";
+
+/// The v2 API knows no users, and its keys are in no backup. Authentication outlasts `spec.auth`, so
+/// `recorded_auth` counts too.
+fn avoids_v2_api(
+    has_auth: bool,
+    has_backups: bool,
+    defaults: Defaults,
+    recorded_auth: Option<&AuthStatus>,
+) -> bool {
+    has_auth
+        || recorded_auth.is_some_and(|status| status.enabled)
+        || has_backups && defaults == Defaults::Safe
+}
+
+impl Wanted {
+    /// The value of [`AVOIDS_V2_VARIABLE`] for a node that starts now.
+    pub fn avoids_v2_api(&self, recorded_auth: Option<&AuthStatus>) -> bool {
+        avoids_v2_api(self.options.has_auth, self.options.has_backups, self.defaults, recorded_auth)
+    }
+}
+
+impl ClusterSpec {
+    /// As [`Wanted::avoids_v2_api`], for a spec in force.
+    pub fn avoids_v2_api(&self, defaults: Defaults, recorded_auth: Option<&AuthStatus>) -> bool {
+        let has_backups = self.backup.as_ref().is_some_and(BackupSpec::is_enabled);
+        avoids_v2_api(self.auth.is_some(), has_backups, defaults, recorded_auth)
+    }
+}
 
 /// The findings of a running node. The default is that there is nothing to report.
 #[derive(
@@ -24,7 +55,7 @@ impl EtcdFindings {
     /// Whether a restart would turn the v2 API on or off.
     pub fn needs_restart(self, wanted: &Wanted) -> bool {
         match self.v2_api {
-            V2Api::OnByDefault => wanted.options.has_auth,
+            V2Api::OnByDefault => wanted.avoids_v2_api(None),
             V2Api::OffDespiteKeys => true,
             V2Api::KeptForKeys | V2Api::AsWanted => false,
         }
@@ -59,15 +90,15 @@ impl Vote {
     }
 }
 
-/// The state of etcd's v2 API, which does not check the users of `spec.auth` (safety 41).
+/// The state of etcd's v2 API, which neither the users of `spec.auth` nor the backups cover (safety 41).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "camelCase")]
 pub enum V2Api {
-    /// It is on, because the node was started without `spec.auth`.
+    /// It is on, because the node was not told to avoid it.
     OnByDefault,
-    /// It is on despite `spec.auth`, because it has keys.
+    /// It is on although the node was told to avoid it, because it has keys.
     KeptForKeys,
     /// It is off, because the node had no data at its start, and has got keys of it since.
     OffDespiteKeys,
@@ -75,4 +106,38 @@ pub enum V2Api {
     #[default]
     #[serde(other)]
     AsWanted,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::UpkeepPolicy;
+
+    #[test]
+    fn backups_turn_the_v2_api_off_only_in_a_new_cluster() {
+        let running = EtcdFindings { v2_api: V2Api::OnByDefault, ..EtcdFindings::default() };
+        for (defaults, has_backups, is_off) in [
+            (Defaults::Safe, true, true),
+            (Defaults::Safe, false, false),
+            (Defaults::Former, true, false),
+        ] {
+            let mut wanted = Wanted::external("", BTreeMap::new(), UpkeepPolicy::default());
+            wanted.follow_defaults(defaults);
+            wanted.options.has_backups = has_backups;
+            assert_eq!(wanted.avoids_v2_api(None), is_off, "{defaults:?}");
+            assert_eq!(running.needs_restart(&wanted), is_off, "{defaults:?}");
+        }
+    }
+
+    #[test]
+    fn the_v2_api_stays_off_for_as_long_as_authentication_outlasts_its_section() {
+        for enabled in [true, false] {
+            let status = AuthStatus { enabled, ..AuthStatus::default() };
+            let recorded = status.without_section();
+            let spec = ClusterSpec::default();
+            assert_eq!(spec.avoids_v2_api(Defaults::Former, recorded.as_ref()), enabled);
+        }
+    }
 }

@@ -37,7 +37,7 @@ pub mod yaml;
 
 pub use defaults::Defaults;
 pub use delays::Delays;
-pub use etcd_findings::{EtcdFindings, HAS_AUTH_VARIABLE, V2Api, Vote};
+pub use etcd_findings::{AVOIDS_V2_VARIABLE, EtcdFindings, V2Api, Vote};
 pub use exit::{Exit, ExitKind, compatible_exit};
 pub use fault::{Fault, FixedBy};
 pub use node_log::{LogEnd, NodeLog};
@@ -57,6 +57,8 @@ pub use setting::{
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
 pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
-pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes};
+pub use upkeep::{
+    DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes,
+};
 pub use version::{EtcdRelease, EtcdVersion};
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode, is_loopback_url};

@@ -127,6 +127,8 @@ pub struct EngineOptions {
     pub ignores_common_names: bool,
     /// Whether the spec has `auth`, with which an upstream etcd has its v2 API off by default.
     pub has_auth: bool,
+    /// Whether the spec has `backup`, which does the same in a new cluster.
+    pub has_backups: bool,
     /// `None` for plain text. The reconciler sets this, because it depends on how far the members
     /// have moved towards `spec.tls`.
     pub tls: Option<WantedTls>,

@@ -35,8 +35,8 @@ pub struct NodeRun {
     pub forces_new_cluster: bool,
     /// `--import-etcd`.
     pub imports_etcd: bool,
-    /// Whether the cluster has `spec.auth`.
-    pub has_auth: bool,
+    /// Whether an upstream etcd has its v2 API off, unless that has keys or a setting decides.
+    pub avoids_v2_api: bool,
     /// The snapshot file with which the node begins if it founds the cluster.
     pub restore_file: Option<PathBuf>,
     /// What `quorate up`, the operator or a person asks for, in addition to the configuration.
@@ -221,7 +221,7 @@ impl NodeProcess {
                 self.run_embedded(run, options, &prepared, &tls).await
             }
             CheckedEngine::Upstream(engine) => {
-                self.run_upstream(&engine, prepared.config, run.has_auth, &tls).await
+                self.run_upstream(&engine, prepared.config, run.avoids_v2_api, &tls).await
             }
         }
     }

@@ -12,7 +12,7 @@ pub struct SecurityProgress {
     pub tls: TlsStatus,
     /// Whether the members keep their client certificates only because authentication is enabled.
     pub is_held_for_auth: bool,
-    /// `None` without `spec.auth`.
+    /// `None` without `spec.auth`, unless authentication has outlasted that.
     pub auth: Option<AuthStatus>,
 }
 

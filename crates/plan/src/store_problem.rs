@@ -41,7 +41,7 @@ pub enum StoreProblem {
     SlowDisk(Vec<NodeName>),
     /// Raft may not count the votes of these nodes' members, although they are listed as voters.
     DoubtfulVoter(Vec<NodeName>),
-    /// etcd serves its v2 API despite `spec.auth`, because that has keys.
+    /// etcd serves its v2 API despite `spec.auth` or the backups, because that has keys.
     OpenV2Api,
 }
 
@@ -190,7 +190,7 @@ impl StoreProblem {
                 comma_separated(nodes)
             ),
             StoreProblem::OpenV2Api => {
-                "etcd's v2 API stays on because it has keys, and spec.auth does not protect it"
+                "etcd's v2 API stays on because it has keys, which neither users nor backups protect"
                     .into()
             }
             StoreProblem::Fenced => {

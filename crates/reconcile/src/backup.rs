@@ -211,10 +211,16 @@ fn describe_drill(drill: &DrillReport) -> String {
         );
     };
     let (size, seconds) = (describe_size(restore.bytes), restore.millis.div_ceil(1000));
+    let missing = if drill.lacks_v2_keys { ", but keys of the v2 API are missing" } else { "" };
     match &restore.comparison {
-        Comparison::Skipped(why) => format!("restored {size} in {seconds} s, not compared: {why}"),
+        Comparison::Skipped(why) => {
+            format!("restored {size} in {seconds} s, not compared: {why}{missing}")
+        }
         Comparison::Equal(_) | Comparison::Different(_) => {
-            format!("restored {size} in {seconds} s, equal at revision {}", restore.revision)
+            format!(
+                "restored {size} in {seconds} s, equal at revision {}{missing}",
+                restore.revision
+            )
         }
     }
 }

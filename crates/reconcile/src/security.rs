@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 use quorate_cluster::Observed;
-use quorate_cluster::auth::{AuthChange, AuthPhase};
+use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus};
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::tls::nodes_in_moving_order;
 use quorate_plan::Step;
@@ -22,7 +22,7 @@ pub(crate) async fn advance<E: Executor>(
     let observed: &Observed = seen.borrow();
     let (recorded, is_done) = (executor.recorded_security()?, *step == Step::Done);
     let (mut progress, goal) = (recorded.clone(), executor.tls_goal());
-    progress.auth = None;
+    progress.auth = recorded.auth.as_ref().and_then(AuthStatus::without_section);
     // A standby has the users of its source. Those of the spec wait for the promotion.
     if MoveStatus::of(observed).is_some_and(MoveStatus::refuses_writes) {
         progress.auth = recorded.auth.clone().filter(|it| it.phase == AuthPhase::Applied);
@@ -51,6 +51,9 @@ pub(crate) async fn advance<E: Executor>(
     let is_settled = is_done && !progress.tls.has_reached(&goal) && executor.can_move_tls(seen);
     let is_auth_enabled =
         if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
+    if is_auth_enabled == Some(false) && executor.spec().auth.is_none() {
+        progress.auth = None;
+    }
     let nodes = &nodes_in_moving_order(observed);
     let enables_auth = executor.spec().enables_auth();
     let situation = TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };

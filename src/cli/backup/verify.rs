@@ -1,6 +1,8 @@
 //! The command `quorate backup verify`, which runs a drill.
 
-use quorate_backup::{BackupError, Comparison, Drill, DrillReport, Reader, RestoreReport};
+use quorate_backup::{
+    BackupError, Comparison, Drill, DrillReport, Reader, RestoreReport, V2_KEYS_WARNING,
+};
 
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::list::describe_range;
@@ -13,7 +15,7 @@ use crate::cli::prelude::*;
 /// and changes nothing in the store or the cluster. Without --endpoints, nothing is compared.
 #[derive(clap::Args)]
 #[command(after_help = "Exit codes: 0 good · 1 damaged, different or failed · 2 bad input · \
-                        3 restored, but the cluster gave no hash")]
+                        3 restored, but the cluster gave no hash, or has keys of the v2 API")]
 pub(super) struct Args {
     #[command(flatten)]
     output: OutputArg,
@@ -39,10 +41,11 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     })?;
     args.output.print(&report, || describe(&report))?;
     warn_of(&report.warning);
+    warn_of(report.lacks_v2_keys.then_some(V2_KEYS_WARNING));
     if let Some(failure) = report.failure() {
         bail!("the drill has failed: {failure}");
     }
-    let is_unproven = compares && report.proven_restore().is_none();
+    let is_unproven = compares && (report.proven_restore().is_none() || report.lacks_v2_keys);
     Ok(if is_unproven { ExitCode::from(EXIT_DEGRADED) } else { ExitCode::SUCCESS })
 }
 
@@ -58,11 +61,12 @@ fn suggest_cluster_id(error: anyhow::Error) -> anyhow::Error {
 }
 
 fn describe(
-    DrillReport { timeline, objects, problems, good, restore, .. }: &DrillReport,
+    DrillReport { timeline, objects, problems, lacks_v2_keys, good, restore, .. }: &DrillReport,
 ) -> Vec<String> {
     let (cluster, number) = (timeline.cluster, timeline.number);
     let mut lines = vec![format!("Cluster {cluster}, timeline {number} (objects: {objects})")];
     lines.extend(problems.iter().map(|it| format!("  damaged   {it}")));
+    lines.extend(lacks_v2_keys.then(|| "  missing   the keys of the v2 API".to_owned()));
     lines.extend(good.iter().map(|it| format!("  good      {}", describe_range(it))));
     let Some(RestoreReport { revision, bytes, millis, comparison, .. }) = restore else {
         return [lines, vec!["  good      nothing".to_owned()]].concat();

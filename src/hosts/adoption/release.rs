@@ -79,7 +79,7 @@ impl Agent {
         admitted.map_err(|it| HostError::Refused(it.detail))?;
         let mut config = config.for_upstream(Some(binary.version().1));
         // The released etcd keeps its v2 API as it would be under a node.
-        let turns_v2_off = spec.wanted.options.has_auth
+        let turns_v2_off = spec.wanted.avoids_v2_api(self.observer.progress().auth.as_ref())
             || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
         findings::prepare_start(&mut config, binary.version(), home.clone(), turns_v2_off).await;
         self.local.prepare_user(&home, &self.options.engine, &config)?;

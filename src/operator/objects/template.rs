@@ -2,10 +2,10 @@
 //! Pure: nothing is read or written here.
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_cluster::NodeName;
 use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::spec::{Engine, StandbySpec, Storage};
 use quorate_cluster::tls::TlsMode;
+use quorate_cluster::{AVOIDS_V2_VARIABLE, Defaults, NodeName};
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ use super::naming::{
     MEMBER_CONTAINER, MEMBER_ID_ANNOTATION, NODE_LABEL, RESTARTED_AT_ANNOTATION, ROLE_LABEL,
     STATE_PORT, TLS_DIR, client_ports, metrics_port, peer_port, secret_name,
 };
-use crate::operator::status::NodePlace;
+use crate::operator::status::{ClusterStatus, NodePlace};
 
 /// The directory of a node's home in its pod.
 pub(crate) const NODE_HOME: &str = "/var/lib/quorate";
@@ -189,14 +189,17 @@ impl ObjectBuilder<'_> {
     }
 
     /// Adds to a pod spec what an upstream etcd needs. The digest leaves this out: the probe can wait
-    /// for the next restart, and a node reports whether `spec.auth` calls for one.
+    /// for the next restart, and a node reports whether the v2 API calls for one.
     fn with_upstream_etcd(&self, mut spec: Value) -> Value {
         if self.spec().engine() == Engine::Etcd {
             let container = &mut spec["containers"][0];
             container["readinessProbe"]["httpGet"]["port"] = json!(metrics_port(self.spec()));
-            let (name, has_auth) =
-                (quorate_cluster::HAS_AUTH_VARIABLE, self.object.spec.auth.is_some());
-            push(&mut container["env"], json!({"name": name, "value": has_auth.to_string()}));
+
+            let status = self.object.status.as_ref();
+            let defaults = status.map_or(Defaults::Safe, ClusterStatus::defaults);
+            let auth = status.and_then(|status| status.auth.as_ref());
+            let value = self.object.spec.avoids_v2_api(defaults, auth).to_string();
+            push(&mut container["env"], json!({"name": AVOIDS_V2_VARIABLE, "value": value}));
         }
         spec
     }

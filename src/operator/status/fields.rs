@@ -99,7 +99,7 @@ pub struct ClusterStatus {
     /// The state of TLS; absent if the cluster has never had it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// The state of users and roles; absent without `spec.auth`.
+    /// The state of users and roles; absent without `spec.auth`, unless that has left authentication enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthStatus>,
     /// The state of the backups; absent without `spec.backup`.

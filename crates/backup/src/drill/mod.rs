@@ -55,7 +55,11 @@ impl Drill<'_> {
         let restore =
             good.last().map(|it| self.restore(it.last_revision, downloads)).transpose()?;
         let warning = self.find_missing_key();
-        Ok(DrillReport { timeline, time, objects, problems, warning, good, restore })
+
+        // A cluster that does not answer is already reported as not compared.
+        let v2_keys = self.source.and_then(|source| source.has_v2_keys(timeline.cluster).ok());
+        let lacks_v2_keys = v2_keys.flatten() == Some(true);
+        Ok(DrillReport { timeline, time, objects, problems, warning, lacks_v2_keys, good, restore })
     }
 
     fn find_missing_key(&self) -> Option<String> {

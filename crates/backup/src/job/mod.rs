@@ -84,6 +84,7 @@ enum Activity {
     Deletion,
     Claim,
     Users,
+    V2Keys,
 }
 
 impl Activity {
@@ -100,12 +101,13 @@ impl Activity {
             Activity::Deletion => "deletion",
             Activity::Claim => "claim",
             Activity::Users => "users",
+            Activity::V2Keys => "v2",
         }
     }
 
     /// Whether the backups stay ready while it fails.
     fn only_warns(self) -> bool {
-        matches!(self, Activity::Deletion | Activity::Claim | Activity::Users)
+        matches!(self, Activity::Deletion | Activity::Claim | Activity::Users | Activity::V2Keys)
     }
 }
 

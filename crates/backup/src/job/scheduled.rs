@@ -18,13 +18,17 @@ use super::session::Session;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
 use crate::archive::{Content, FullSizes, Head, Object};
 use crate::source::download_snapshot;
-use crate::{BackupError, Comparison, Drill, DrillReport, Reader, Reserve, Result, Schedule};
+use crate::{
+    BackupError, Comparison, Drill, DrillReport, Reader, Reserve, Result, Schedule, V2_KEYS_WARNING,
+};
 
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
 const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
 /// How often the job looks for a request of `quorate backup now`.
 const REQUEST_PERIOD: Duration = Duration::from_secs(5);
+/// The upload periods between two looks for keys of the v2 API. By default, they make a minute.
+const V2_CHECK_PERIODS: u32 = 12;
 /// Fewer changes than this never cause a full, because they are restored in about a second.
 pub(crate) const MIN_CHANGES_FOR_FULL_BYTES: u64 = 128 << 20;
 /// With up to this many times the data in changes, a restore takes about three times as long as without any.
@@ -39,7 +43,13 @@ pub(super) fn take_fulls(session: &Session) {
     let (mut listing_check, mut expiry) = (ListingCheck::new(session), Expiry::new(session));
     let mut attempts = Attempts::new(session, Activity::Full, MAX_FULL_PAUSE);
     let (mut request, mut request_read_at) = (None, Clock.monotonic());
+    let mut next_v2_check_at = Clock.monotonic();
     while !session.is_over() {
+        if Clock.monotonic() >= next_v2_check_at {
+            report_v2_keys(session);
+            next_v2_check_at =
+                Clock.monotonic().plus(session.job.upload_period() * V2_CHECK_PERIODS);
+        }
         if attempts.is_due() && are_store_and_cluster_usable(session) {
             listing_check.run_if_due();
             if Clock.monotonic().since(request_read_at) >= REQUEST_PERIOD {
@@ -69,6 +79,15 @@ pub(super) fn run_drills(session: &Session) {
             attempts.record(&result, RETRY_PAUSE);
         }
         std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+/// This is only a warning, because a new full would not help, and an upgrade must not wait for it. It
+/// stays as it is while the cluster does not tell.
+fn report_v2_keys(session: &Session) {
+    if let Ok(Some(has_keys)) = session.job.source.has_v2_keys(session.timeline.cluster) {
+        let warning = has_keys.then(|| BackupError::Cluster(V2_KEYS_WARNING.to_owned()));
+        session.job.report(Activity::V2Keys, warning.as_ref());
     }
 }
 
@@ -255,7 +274,9 @@ fn log_drill(report: &DrillReport) {
         if let Comparison::Skipped(reason) = &restore.comparison {
             tracing::warn!(revision, "the drill has restored, but could not compare: {reason}");
         } else {
-            tracing::info!(revision, bytes, millis, "the drill has passed");
+            let missing =
+                if report.lacks_v2_keys { ", but keys of the v2 API are missing" } else { "" };
+            tracing::info!(revision, bytes, millis, "the drill has passed{missing}");
         }
     }
 }

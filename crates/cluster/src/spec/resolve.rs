@@ -221,6 +221,7 @@ impl EtcdCluster {
             metrics_urls: hosts.metrics_urls,
             ignores_common_names: hosts.ignore_common_names == Some(true),
             has_auth: self.spec.auth.is_some(),
+            has_backups: self.spec.backup.as_ref().is_some_and(super::BackupSpec::is_enabled),
             tls: None,
             heartbeat_interval_ms: options.heartbeat_interval_ms,
             election_timeout_ms: options.election_timeout_ms,

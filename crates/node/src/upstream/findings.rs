@@ -56,7 +56,8 @@ pub(super) fn has_v2_default(config: &NodeConfig, version: EtcdVersion) -> bool 
 /// Adds the default of `enable-v2` to a configuration, and returns the findings at the start.
 ///
 /// The API is on because older instructions for etcdctl use it. But it knows nothing of the users
-/// of v3, and its requests end etcd 3.6. So if `shuns_v2`, it is on only if clients keep keys there.
+/// of v3, no backup has its keys, and its requests end etcd 3.6. So if `shuns_v2`,
+/// it is on only if clients keep keys there.
 pub async fn prepare_start(
     config: &mut NodeConfig,
     version: EtcdVersion,

@@ -71,13 +71,13 @@ impl NodeProcess {
         &mut self,
         engine: &EtcdBinary,
         mut config: NodeConfig,
-        has_auth: bool,
+        avoids_v2_api: bool,
         tls: &NodeTls,
     ) -> Result<Exit, StartRefusal> {
         let (home, version) = (self.home.clone(), engine.version());
         let has_v2_default = findings::has_v2_default(&config, version);
         let (peers, client) = (other_peer_urls(&config), tls.peer_client());
-        let shuns_v2 = has_auth
+        let shuns_v2 = avoids_v2_api
             || has_v2_default && v2_requests::would_end_a_peer(version, &peers, &client).await;
         let found = findings::prepare_start(&mut config, version, home.clone(), shuns_v2).await;
         self.state.etcd = Some(found);

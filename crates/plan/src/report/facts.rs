@@ -85,7 +85,7 @@ pub struct ServiceStatus {
     /// `None` if the cluster uses no TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// `None` without `spec.auth`.
+    /// `None` without `spec.auth`, unless authentication has outlasted that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthStatus>,
     /// `None` without `spec.backup`.
