@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
+use quorate_cluster::V2Api;
+use quorate_node::home::{NodeHome, NodeState};
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
@@ -21,7 +23,10 @@ on_both_engines![
 
 on_embedded![a_password_is_enough_where_certificates_are_optional];
 
-on_etcd![optional_certificates_are_refused];
+on_etcd![
+    optional_certificates_are_refused,
+    the_v2_api_is_off_with_backups_and_while_authentication_outlasts_its_section,
+];
 
 /// Repeats a command of etcdctl with the certificate in `tls/PAIR` until it prints these words.
 #[track_caller]
@@ -163,4 +168,35 @@ fn a_password_is_enough_where_certificates_are_optional(engine: Engine) {
     expect(&cluster, "root", "user list", "bob");
     cluster.declare(&["tls: {client: {certificates: Optional}}", "auth: {enabled: false}"]);
     cluster.with_up(|up| up.wait_for_line("gives everybody full access", SOON));
+}
+
+fn the_v2_api_is_off_with_backups_and_while_authentication_outlasts_its_section(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 1);
+    let store = cluster.home.dir().join("store");
+    fs::create_dir(&store).unwrap();
+    let backup = format!("backup: {{store: {{path: {}}}, drillSchedule: never}}", store.display());
+    let state = || NodeHome::new(cluster.home.node("etcd1")).read_state().ok().flatten();
+    let v2_api = || Some(state()?.etcd?.v2_api);
+    let auth_status =
+        || fs::read_to_string(cluster.home.path().join("auth.json")).unwrap_or_default();
+
+    cluster.declare(&["tls: {}", &backup]);
+    cluster.up();
+    assert_eq!(v2_api(), Some(V2Api::AsWanted));
+
+    cluster.declare(&["tls: {}", "auth: {}", "backup: {enabled: false}"]);
+    eventually("authentication", SOON, || auth_status().find("Applied").ok_or_else(auth_status));
+    cluster.declare(&["tls: {}"]);
+    eventually("the names to be forgotten", SOON, || {
+        let status = auth_status();
+        if status.contains("clusterId") { Err(status) } else { Ok(()) }
+    });
+
+    let former_engine = state().unwrap().engine;
+    cluster.kill_node("etcd1");
+    let restarted = eventually("another etcd", SOON, || {
+        let is_other = |state: &NodeState| state.engine.is_some() && state.engine != former_engine;
+        state().filter(is_other).ok_or("there is none")
+    });
+    assert_eq!(restarted.etcd.unwrap().v2_api, V2Api::AsWanted);
 }
