@@ -1831,7 +1831,7 @@ spec:
                   type: string
                 type: array
               auth:
-                description: The state of users and roles; absent without `spec.auth`.
+                description: The state of users and roles; absent without `spec.auth`, unless that has left authentication enabled.
                 properties:
                   clusterId:
                     description: The ID of the cluster in which they were deleted.
