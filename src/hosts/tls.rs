@@ -12,7 +12,7 @@ use quorate_io::tls::managed::{
 };
 use quorate_plan::Step;
 use quorate_reconcile::Outcome;
-use quorate_reconcile::certificates::{Renewal, unix_time};
+use quorate_reconcile::certificates::{AuthGate, Renewal, unix_time};
 
 use super::adoption::certificates::{peer_rules, read_adopted};
 use super::agent::Agent;
@@ -158,6 +158,8 @@ impl Agent {
         let is_founded = self.observer.record.founding.is_some();
         request.is_unused = !is_founded || !self.observer.progress().tls().uses_tls();
         request.peer_rules = self.peer_rules();
+        let auth = self.observer.progress().auth;
+        let gate = AuthGate::new(&spec.given, auth.as_ref(), self.observer.knows_cluster());
         let issuer = match (self.uses_adopted_certificates(), spec.given.has_adopted_certificates())
         {
             (false, false) => self.read_issuer()?,
@@ -177,12 +179,16 @@ impl Agent {
                     &request,
                     unix_time(),
                 )?;
-                let kept =
-                    self.local.renew_certificates(&Issuer::Stored, &request, spec.is_paused)?;
+                let kept = self.local.renew_certificates(
+                    &Issuer::Stored,
+                    &request,
+                    spec.is_paused,
+                    gate,
+                )?;
                 return Ok(Reconciled { ca: next.ca, ..kept });
             }
         };
-        self.local.renew_certificates(&issuer, &request, spec.is_paused)
+        self.local.renew_certificates(&issuer, &request, spec.is_paused, gate)
     }
 
     /// The home has a copy of the cluster's own CA, so its file is needed only to get or change it.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::tls::{TlsStage, TlsStatus};
 use quorate_cluster::{Process, Wanted};
@@ -10,7 +11,9 @@ use quorate_io::tls::managed::{
     BundleName, Bundles, CertificateError, CertificateRequest, Issuer, Reconciled,
 };
 use quorate_plan::security::founding_stage;
-use quorate_reconcile::certificates::{Certificates, Renewal, renew, request_for, unix_time};
+use quorate_reconcile::certificates::{
+    AuthGate, Certificates, Renewal, renew, request_for, unix_time,
+};
 
 use super::observe::read_config;
 use super::{LocalError, LocalExecutor, network, process};
@@ -36,6 +39,9 @@ impl LocalExecutor {
         };
         let mut status = recorded.clone();
         let request = self.certificate_request(spec, wanted)?;
+        // A record that cannot be read is reported with the users, and opens no gate.
+        let auth = self.home.read_status::<AuthStatus>().ok().flatten();
+        let gate = AuthGate::new(spec, auth.as_ref(), !is_new);
         // On the way back to plain text, the spec may no longer name the issuer.
         self.certificates.outcome = (goal.uses_tls() || status.uses_tls() && self.has_own_ca())
             .then(|| {
@@ -43,6 +49,7 @@ impl LocalExecutor {
                     &self.home.read_issuer(spec)?,
                     &request,
                     spec.is_paused(),
+                    gate,
                 )?;
                 Ok(Renewal::of(&renewed, spec))
             })
@@ -124,16 +131,19 @@ impl LocalExecutor {
         issuer: &Issuer,
         request: &CertificateRequest,
         is_paused: bool,
+        gate: AuthGate,
     ) -> Result<Reconciled, CertificateError> {
         let stored = self.home.read_bundles(request.bundle_names())?;
         let known = stored.completed_from(&self.certificates.bundles);
         // Without any certificate, an agent could not learn that the pause is over.
         let is_paused = is_paused && !known.ca_fingerprints().is_empty();
         let mut next = renew(&known, issuer, request, is_paused)?;
+        gate.withhold(&known, &mut next);
         // If no node has run here, nothing depends on a former CA, which may have been a mistake.
         if next.bundles != stored && self.home.nodes().is_ok_and(|it| it.is_empty()) {
             next.bundles.0.retain(|name, _| *name == BundleName::Ca);
             next = managed::reconcile(&next.bundles, issuer, request, unix_time())?;
+            gate.withhold(&known, &mut next);
         }
         self.home.write_bundles(&next.bundles, &stored)?;
         self.load_certificates();

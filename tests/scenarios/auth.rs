@@ -118,6 +118,11 @@ fn neither_a_missing_password_nor_plain_text_lets_anybody_in(engine: Engine) {
 
     // A stranger tries from before the bootstrap until plain text is served.
     eventually("plain text to be served", SOON * 3, || {
+        let has_certificate = cluster.home.path().join("tls/users/alice").exists();
+        let record = fs::read_to_string(cluster.home.path().join("auth.json")).unwrap_or_default();
+        let record: serde_json::Value = serde_json::from_str(&record).unwrap_or_default();
+        assert!(!has_certificate || record["status"]["enabled"] == true, "{record}");
+
         let error = wire::put(&cluster.endpoints(), "planted", b"value").unwrap_err();
         if error.contains("user name is empty") { Ok(()) } else { Err(error) }
     });

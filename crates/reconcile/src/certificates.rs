@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::peer::PeerClient;
+use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::spec::{ClusterSpec, TrustedCas};
 use quorate_cluster::tls::{TlsFaultKind, TlsMode, TlsStage, TlsStatus};
 use quorate_cluster::{Defaults, Fault, FixedBy, Wanted};
@@ -45,13 +46,43 @@ pub struct Renewal {
     ca: Option<String>,
     /// The name of a trusted CA that is not the issuer, unless the spec has chosen to trust such CAs.
     unchosen_ca: Option<String>,
+    /// Whether the applications have yet to get their certificates; see [`AuthGate`].
+    is_withheld: bool,
 }
 
 impl Renewal {
     /// The report of this result for this spec.
     pub fn of(reconciled: &Reconciled, spec: &ClusterSpec) -> Renewal {
         let unchosen_ca = reconciled.further_ca.clone().filter(|_| spec.chosen_trust().is_none());
-        Renewal { phase: reconciled.phase, ca: reconciled.ca.clone(), unchosen_ca }
+        let is_withheld = !reconciled.bundles.0.contains_key(&BundleName::Client);
+        Renewal { phase: reconciled.phase, ca: reconciled.ca.clone(), unchosen_ca, is_withheld }
+    }
+}
+
+/// Keeps the applications of a new cluster without certificates until it has enabled authentication
+/// (safety 41). Before that, any certificate could add a user with the role root.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthGate {
+    awaits_auth: bool,
+    is_founded: bool,
+}
+
+impl AuthGate {
+    /// The gate of a cluster whose users are recorded to be as in `auth`.
+    pub fn new(spec: &ClusterSpec, auth: Option<&AuthStatus>, is_founded: bool) -> AuthGate {
+        let awaits_auth = spec.enables_auth() && !auth.is_some_and(|status| status.enabled);
+        AuthGate { awaits_auth, is_founded }
+    }
+
+    /// Takes out of `next` what may not follow on the `known` bundles yet. A running cluster that gets
+    /// its first certificates hands them out, because its clients have to move to them.
+    pub fn withhold(self, known: &Bundles, next: &mut Reconciled) {
+        let has = |name| known.0.contains_key(&name);
+        let is_new = !has(BundleName::Client) && (!self.is_founded || has(BundleName::Members));
+        if self.awaits_auth && is_new {
+            let bundles = &mut next.bundles.0;
+            bundles.retain(|name, _| !matches!(name, BundleName::Client | BundleName::User(_)));
+        }
     }
 }
 
@@ -110,10 +141,18 @@ impl Certificates {
         Some(Outcome::NotNow(format!("no member is restarted while {why}")))
     }
 
+    /// Whether the applications' certificates wait for authentication.
+    pub fn are_withheld(&self) -> bool {
+        matches!(self.outcome, Some(Ok(Renewal { is_withheld: true, .. })))
+    }
+
     /// Whether nothing is expected to change soon.
     pub fn are_settled(&self) -> bool {
         use RotationPhase::{KeepingFormerCa, Settled};
-        matches!(self.outcome, None | Some(Ok(Renewal { phase: KeepingFormerCa | Settled, .. })))
+        matches!(
+            self.outcome,
+            None | Some(Ok(Renewal { phase: KeepingFormerCa | Settled, is_withheld: false, .. }))
+        )
     }
 
     /// Fills in all of `status` but its stages and the plain-text clients. `is_held_for_auth` is for
@@ -122,6 +161,7 @@ impl Certificates {
         status.phase = match &self.outcome {
             Some(Err(_)) => TlsStatus::BLOCKED.to_owned(),
             _ if !status.has_reached(goal) => TlsStatus::MOVING.to_owned(),
+            _ if self.are_withheld() => TlsStatus::MOVING.to_owned(),
             Some(Ok(renewal)) => format!("{:?}", renewal.phase),
             None => "Settled".to_owned(),
         };
@@ -254,6 +294,8 @@ pub fn find_unusable(bundles: &Bundles, stage: &TlsStage, now: Duration) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use quorate_cluster::spec::AuthSpec;
+
     use super::*;
 
     const DAY: Duration = Duration::from_hours(24);
@@ -314,6 +356,36 @@ mod tests {
         let bundles = issued(&issued(&Bundles::default(), START, 3650, START), now, 90, now);
         assert_eq!(faults_at(&bundles, now), (vec![TlsFaultKind::FormerCaExpiring], None));
         assert_eq!(faults_at(&bundles, now + DAY * 11), (vec![], None));
+    }
+
+    #[test]
+    fn applications_of_a_new_cluster_get_their_certificates_once_authentication_is_enabled() {
+        let spec = ClusterSpec { auth: Some(AuthSpec::default()), ..ClusterSpec::default() };
+        let request = CertificateRequest { users: vec!["app".to_owned()], ..request() };
+        let turn = |known: &Bundles, spec: &ClusterSpec, enabled, is_founded| {
+            let mut next = renew(known, &Issuer::Own { replaces: None }, &request, false).unwrap();
+            let auth = AuthStatus { enabled, ..AuthStatus::default() };
+            AuthGate::new(spec, Some(&auth), is_founded).withhold(known, &mut next);
+
+            let has_certificates = next.bundles.0.contains_key(&BundleName::User("app".to_owned()));
+            let outcome = Some(Ok(Renewal::of(&next, spec)));
+            assert_eq!(
+                Certificates { outcome, ..Certificates::default() }.are_settled(),
+                has_certificates
+            );
+            (next.bundles, has_certificates)
+        };
+
+        let none = Bundles::default();
+        let (first, has_certificates) = turn(&none, &spec, false, false);
+        assert!(!has_certificates && first.0.contains_key(&BundleName::Root));
+        assert_eq!(turn(&first, &spec, false, true), (first.clone(), false));
+        assert!(matches!(turn(&first, &spec, true, true), (_, true)));
+        assert!(matches!(turn(&first, &ClusterSpec::default(), false, true), (_, true)));
+
+        let (running, has_certificates) = turn(&none, &spec, false, true);
+        assert!(has_certificates);
+        assert_eq!(turn(&running, &spec, false, true), (running, true));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use quorate_cluster::{Defaults, Process};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles, CertificateRequest};
 use quorate_plan::security::founding_stage;
-use quorate_reconcile::certificates::{Renewal, renew, request_for};
+use quorate_reconcile::certificates::{AuthGate, Renewal, renew, request_for};
 use serde_json::json;
 
 use super::Writer;
@@ -200,7 +200,9 @@ async fn renew_certificates_if_due(
     });
     // The Secrets of a cluster that is not ready are polled by its fresh turns, which back off.
     let is_idle = is_quiet && cluster.status().phase == Some(Phase::Ready);
-    if is_recent || is_check && !is_idle {
+    let is_released = memory.tls.certificates.are_withheld()
+        && cluster.status().auth.as_ref().is_some_and(|auth| auth.enabled);
+    if !is_released && (is_recent || is_check && !is_idle) {
         return;
     }
     let Some(attempt) = memory.failures.begin(chores::CERTIFICATES) else { return };
@@ -225,8 +227,13 @@ async fn renew_certificates(
     let known = stored.bundles().completed_from(&memory.tls.certificates.bundles);
     use_bundles(cluster, &mut memory.tls, reader, known.clone());
     let issuer = read_issuer(cluster, &mut memory.tls, reader, writer, &request, replaces).await;
-    let next =
-        issuer.and_then(|it| Ok(renew(&known, &it, &request, cluster.object.spec.is_paused())?));
+    let (spec, status) = (&cluster.object.spec, cluster.status());
+    let is_founded = status.founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
+    let next = issuer.and_then(|issuer| {
+        let mut next = renew(&known, &issuer, &request, spec.is_paused())?;
+        AuthGate::new(spec, status.auth.as_ref(), is_founded).withhold(&known, &mut next);
+        Ok(next)
+    });
     // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
     let bundles = next.as_ref().map_or(&known, |next| &next.bundles);
     write_bundles(cluster, writer, bundles, &stored, &mut memory.problems).await?;
