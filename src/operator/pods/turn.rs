@@ -316,7 +316,7 @@ impl Executor for PodTurn<'_> {
         step: &Step,
     ) -> Result<Outcome, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
-        change_nodes(cluster, memory, reader, writer, self.input.plan(seen, step)).await
+        Box::pin(change_nodes(cluster, memory, reader, writer, self.input.plan(seen, step))).await
     }
 
     fn is_in_charge(&self, _: &PodObservation, step: &Step) -> bool {

@@ -228,10 +228,9 @@ async fn renew_certificates(
     use_bundles(cluster, &mut memory.tls, reader, known.clone());
     let issuer = read_issuer(cluster, &mut memory.tls, reader, writer, &request, replaces).await;
     let (spec, status) = (&cluster.object.spec, cluster.status());
-    let is_founded = status.founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
     let next = issuer.and_then(|issuer| {
         let mut next = renew(&known, &issuer, &request, spec.is_paused())?;
-        AuthGate::new(spec, status.auth.as_ref(), is_founded).withhold(&known, &mut next);
+        AuthGate::new(spec, status.auth.as_ref(), status.has_data()).withhold(&known, &mut next);
         Ok(next)
     });
     // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
