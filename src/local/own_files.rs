@@ -116,9 +116,7 @@ impl ClusterHome {
             return;
         }
 
-        let names = HOME_FILES.into_iter().chain([TLS_DIR, IGNORE_FILE]);
-        let _ =
-            write_ignore_file(dir, &names.flat_map(|name| ["/", name, "\n"]).collect::<String>());
+        let _ = write_ignore_file(dir, &patterns_of_own_files());
         for name in nodes.map(|node| node.0.as_str()).chain([TLS_DIR]) {
             let dir = dir.join(name);
             let _ = create_dirs(&dir).and_then(|()| write_ignore_file(&dir, "*\n"));
@@ -281,6 +279,18 @@ fn write_ignore_file(dir: &Path, patterns: &str) -> io::Result<()> {
     write_text(dir, IGNORE_FILE, &format!("{IGNORE_HEADER}{patterns}")).map_err(io::Error::other)
 }
 
+/// For a directory in which git has to see other files.
+fn patterns_of_own_files() -> String {
+    let names = HOME_FILES.into_iter().chain([TLS_DIR, IGNORE_FILE]);
+    names.flat_map(|name| ["/", name, "\n"]).collect()
+}
+
+/// The file stays if somebody has added a line, which may hide a key of theirs.
 fn delete_own_ignore_file(dir: &Path) -> io::Result<()> {
-    if has_own_ignore_file(dir) { delete_named(dir, &[IGNORE_FILE]) } else { Ok(()) }
+    match read_own_ignore_file(dir) {
+        Some(patterns) if patterns == "*\n" || patterns == patterns_of_own_files() => {
+            delete_named(dir, &[IGNORE_FILE])
+        }
+        _ => Ok(()),
+    }
 }

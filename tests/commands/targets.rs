@@ -158,7 +158,10 @@ fn a_home_of_a_former_release_is_hidden_from_git_at_its_next_start() {
 
     let _second = machine.up("shop");
     assert_eq!(unstaged(), "");
-    machine.run("shop", "quorate down").ok();
+
+    // A line of the user's outlasts the cluster.
+    machine.run("shop", "echo /my.key >>home/.gitignore && quorate down --delete-data -y").ok();
+    assert_eq!(machine.run("shop", "ls -A home").ok(), ".gitignore\n");
 }
 
 #[test]
