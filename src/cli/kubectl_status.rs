@@ -70,6 +70,7 @@ pub(super) fn status_lines(status: &ClusterStatus, verdict: &Verdict) -> Vec<Str
         .into_iter()
         .filter_map(|(label, text)| Some((label, text?)))
         .chain(view::security_lines(status.auth.as_ref(), status.backup.as_ref()))
+        .chain(status.restore.as_ref().map(|restore| ("restored", restore.to_string())))
         .chain(status.standby.as_ref().map(|it| ("standby", it.to_string())))
         .chain(status.operation.as_ref().map(|it| ("now", it.step.clone())));
     lines.extend(facts.map(|(label, text)| format!("{label}: {text}")));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::auth::AuthStatus;
-use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::backup::RestoreStatus;
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{ClusterId, NodeName};
@@ -87,6 +87,9 @@ struct StatusView {
     services: ServiceStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     standby: Option<MoveStatus>,
+    /// What the cluster has got from `spec.restore`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restore: Option<Box<RestoreStatus>>,
     members: Vec<MemberView>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     alarms: BTreeSet<String>,
@@ -172,6 +175,7 @@ fn status_view(read: HomeReport) -> StatusView {
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
         services,
         standby: moves,
+        restore: observed.record.founding.and_then(|founding| founding.restore),
         members,
         alarms: active_alarms(&statuses),
         store_problem,
@@ -232,8 +236,8 @@ fn details(view: &StatusView) -> Vec<(&'static str, String)> {
     let without_tls = if view.unknown.is_some() { "none" } else { "none (see spec.tls)" };
     lines.push(("tls", tls.unwrap_or_else(|| without_tls.to_owned())));
     let auth = auth.map(|it| AuthStatus { problem: None, ..it });
-    let backup = backup.map(|it| BackupStatus { founded_empty: None, ..it });
     lines.extend(view::security_lines(auth.as_ref(), backup.as_ref()));
+    lines.extend(view.restore.as_ref().map(|restore| ("restored", restore.to_string())));
     lines.extend(view.alarms.iter().map(|it| ("alarm", it.clone())));
     lines.push(("quorate", super::VERSION.to_string()));
     lines.extend(view.home.clone().map(|it| ("home", it)));

@@ -149,7 +149,6 @@ pub(super) fn security_lines(
         lines.push(("auth", text));
     }
     if let Some(it) = backup {
-        lines.extend(it.founded_empty.clone().map(|it| ("WARNING", it)));
         lines.push(("backup", it.describe()));
         let events = [&it.last_full, &it.last_drill, &it.last_gap];
         for (label, event) in ["last full", "last drill", "last gap"].into_iter().zip(events) {

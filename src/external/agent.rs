@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::{Client, TimeLimit};
+use quorate_cluster::backup_job::ClusterName;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec, EtcdCluster, check_same_cluster};
 use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
@@ -363,11 +364,12 @@ impl Executor for CareTurn<'_> {
             .filter(|it| it.store.path.is_some() || works_here || !is_elsewhere);
         let command = backup
             .zip(self.spec.external.as_ref())
-            .map(|(backup, it)| backup_job_command(self.home, backup, it));
+            .map(|(backup, external)| backup_job_command(self.home, backup, external))
+            .map(|job| job.with_cluster_name(&ClusterName::without_namespace(&self.wanted().name)));
         if self.spec.backup.is_some() {
             self.local.write_backup_endpoints(&urls)?;
         }
-        let own = self.local.keep_backup_job(backup.zip(command), &urls, true).await;
+        let own = self.local.keep_backup_job(backup.zip(command), &urls).await;
         self.observer.own_backup =
             own.filter(|_| !(self.local.is_backup_standby() && is_elsewhere));
         Ok(self.home.update_status(self.observer.own_backup.as_ref())?)

@@ -204,6 +204,13 @@ impl Agent {
     ) -> Result<Outcome, HostError> {
         let (first, wanted) =
             (self.observer.spec().to_first(), self.observer.spec().wanted.clone());
+        // Each host asks, because a directory may be another store on each.
+        if matches!(step, FoundingStep::Draw | FoundingStep::Join(_))
+            && let Some(refusal) =
+                self.local.check_bootstrap(&self.observer.spec().given, &wanted.name).await?
+        {
+            return Ok(refusal);
+        }
         let founding = match step {
             FoundingStep::Other(_) => return Ok(Outcome::Done),
             FoundingStep::Start(nodes, id) => return self.start_founders(nodes, *id).await,
@@ -225,7 +232,7 @@ impl Agent {
                 if let Some(refusal) = self.export_backup().await {
                     return Ok(refusal);
                 }
-                draw_founding(&wanted)?
+                self.local.with_restore_status(draw_founding(&wanted)?)
             }
         };
         self.observer.record.founding = Some(founding);

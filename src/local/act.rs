@@ -122,7 +122,7 @@ impl LocalExecutor {
         }
         let founding = Founding::new(wanted.defaults.founding_id(random_id()?), wanted);
         let id = founding.id;
-        file.record.founding = Some(founding);
+        file.record.founding = Some(self.with_restore_status(founding));
         self.home.write_record(&file)?;
         drop(locks);
         self.start_founders(wanted, nodes, id).await

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use quorate_cluster::Timestamp;
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::backup_job::ClusterName;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::BackupSpec;
@@ -112,6 +113,11 @@ impl ClusterHome {
         self.dir().join(ENDPOINTS_FILE)
     }
 
+    /// Where child processes have their temporary files.
+    pub(super) fn scratch_dir(&self) -> PathBuf {
+        self.dir().join("backup.scratch")
+    }
+
     pub(crate) fn backup_log(&self) -> PathBuf {
         self.dir().join("backup.log")
     }
@@ -124,7 +130,7 @@ impl ClusterHome {
         naming: Naming,
     ) -> Result<Command, LocalError> {
         // `/tmp` is often in memory, and too small for copies of the data.
-        let scratch = self.dir().join("backup.scratch");
+        let scratch = self.scratch_dir();
         self.check_lock()?;
         create_dirs(&scratch).map_err(io_error("create", &scratch))?;
         let mut command = process::own_command()?;
@@ -149,7 +155,7 @@ impl LocalExecutor {
         let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
         let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
         let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
-        let status = self.run_backup_job(backup, &urls, None, false).await?;
+        let status = self.run_backup_job(backup, &urls, None).await?;
         self.home.update_status(status.as_ref())?;
         Ok(status)
     }
@@ -165,26 +171,27 @@ impl LocalExecutor {
     }
 
     /// As [`Self::reconcile_backup`], for the members at these URLs, and without recording the
-    /// state. `began_with_data` is for a cluster that was adopted, or recovered on several hosts.
+    /// state.
     pub(crate) async fn run_backup_job(
         &mut self,
         backup: Option<&BackupSpec>,
         endpoints: &[String],
         root_password_file: Option<&str>,
-        began_with_data: bool,
     ) -> Result<Option<BackupStatus>, LocalError> {
         let now = Clock.steady_now();
         if self.backup.checked_at.is_some_and(|at| now.since(at) < CHECK_INTERVAL_MS) {
             return Ok(self.backup.report.as_ref().map(|it| it.status.clone()));
         }
         self.backup.checked_at = Some(now);
-        let founding = self.home.read_record()?.and_then(|it| it.record.founding);
+        let file = self.home.read_record()?;
+        let name = file.as_ref().map(|file| ClusterName::without_namespace(&file.name));
+        let founding = file.and_then(|file| file.record.founding);
         let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
         let wanted =
             backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
         let wanted = wanted.map(|it| it.with_full_after(self.backup.full_requested_at));
-        let began_with_data = began_with_data || founding.is_some_and(|it| it.is_restore());
-        Ok(self.keep_backup_job(backup.zip(wanted), endpoints, began_with_data).await)
+        let wanted = wanted.zip(name).map(|(job, name)| job.with_cluster_name(&name));
+        Ok(self.keep_backup_job(backup.zip(wanted), endpoints).await)
     }
 
     /// Keeps a job running with this command for these backups, or none, and returns their state.
@@ -192,14 +199,12 @@ impl LocalExecutor {
         &mut self,
         wanted: Option<(&BackupSpec, CommandLine)>,
         endpoints: &[String],
-        began_with_data: bool,
     ) -> Option<BackupStatus> {
         let (backup, wanted) = wanted.unzip();
         let mut report = self.backup.report.take().unwrap_or_else(|| {
             let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
             BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })
         });
-        report.began_with_data = began_with_data;
         if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
             let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
             report.fail(format!("{error}{}", cause.unwrap_or_default()));

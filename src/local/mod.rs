@@ -7,6 +7,7 @@
 mod act;
 pub(super) mod auth;
 mod backup;
+mod bootstrap_check;
 pub(super) mod change_trial;
 pub(crate) mod checks;
 pub(crate) mod cluster_file;
@@ -52,7 +53,6 @@ pub(super) use process::own_command;
 use quorate_client::Client;
 use quorate_client::TimeLimit;
 use quorate_cluster::render::RenderError;
-use quorate_cluster::spec::RestoreSpec;
 use quorate_cluster::{Exit, MemberId, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
@@ -164,8 +164,9 @@ pub struct LocalExecutor {
     is_held_for_auth: bool,
     backup: backup::BackupJob,
     rollout: rollout::LocalRollout,
-    /// The `spec.restore` for which this process has made the snapshot.
-    exported: Option<RestoreSpec>,
+    bootstrap_check: Option<bootstrap_check::BootstrapCheck>,
+    /// The snapshot that this process has made for `spec.restore`.
+    exported: Option<restore::Export>,
     clock: Clock,
     history: ObservationHistory,
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
@@ -200,6 +201,7 @@ impl LocalExecutor {
             auth: AuthReconciler::default(),
             backup: backup::BackupJob::default(),
             rollout: rollout::LocalRollout::default(),
+            bootstrap_check: None,
             exported: None,
             clock: Clock,
             history: ObservationHistory::default(),

@@ -7,11 +7,11 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::render::backup::CommandLine;
+use quorate_cluster::backup::{BackupStatus, RestoreStatus};
+use quorate_cluster::render::backup::{CommandLine, RESTORE_STATUS_VARIABLE};
 use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::spec::{ClusterSpec, RestoreSpec};
-use quorate_cluster::{ClusterId, ClusterRecord, Disk, NodeName, Observed, Wanted};
+use quorate_cluster::{ClusterId, ClusterRecord, Disk, Founding, NodeName, Observed, Wanted};
 use quorate_node::check_without_certificates;
 use quorate_node::home::{HomeError, ProcessRef, read_json, write_json, write_text};
 use quorate_plan::next_step;
@@ -32,6 +32,15 @@ const SNAPSHOT_FILE: &str = "restore.db";
 /// What the last recovery with `--salvage` has saved and left out.
 pub const SALVAGE_REPORT_FILE: &str = "salvage.txt";
 const REQUEST_FILE: &str = "recover.json";
+/// In the scratch directory: what the last export has written into the snapshot.
+const STATUS_FILE: &str = "restore.json";
+
+/// A snapshot that was made for `spec.restore`.
+#[derive(Debug)]
+pub(super) struct Export {
+    spec: RestoreSpec,
+    status: RestoreStatus,
+}
 
 /// The content of `recover.json`, by which `quorate recover` asks `quorate up` for a recovery.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -188,6 +197,7 @@ impl LocalExecutor {
         self.set_former_data_aside(wanted).await?;
         let file = self.read_record_file(wanted)?;
         if file.record.founding.is_some_and(|it| it.cluster.is_some()) {
+            self.exported = None;
             return self.delete_snapshot().map(|()| false);
         }
         let Some(restore) = spec.restore.as_ref().filter(|_| file.recovery.is_none()) else {
@@ -204,13 +214,24 @@ impl LocalExecutor {
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
         let is_empty = |node: &NodeName| self.home.node_home(node).disk() == Disk::Empty;
-        if self.exported.as_ref() != Some(restore) && self.home.nodes()?.iter().all(is_empty) {
+        let is_done = self.exported.as_ref().is_some_and(|export| export.spec == *restore);
+        if !is_done && self.home.nodes()?.iter().all(is_empty) {
             report("reading the backup of spec.restore");
             let origin = SnapshotOrigin::Backup(Box::new(restore.clone()));
             self.make_snapshot(spec, &origin, Naming::Hosts, report).await?;
-            self.exported = Some(restore.clone());
+
+            let unknown = || LocalError::Restore("the export has not said what it has".to_owned());
+            let status =
+                read_json(&self.home.scratch_dir().join(STATUS_FILE))?.ok_or_else(unknown)?;
+            self.exported = Some(Export { spec: restore.clone(), status });
         }
         Ok(())
+    }
+
+    /// Adds to a new founding what its snapshot has, if it is one for `spec.restore`.
+    pub(crate) fn with_restore_status(&self, founding: Founding) -> Founding {
+        let export = self.exported.as_ref().filter(|_| founding.is_restore());
+        Founding { restore: export.map(|export| Box::new(export.status.clone())), ..founding }
     }
 
     /// Deletes the snapshot of a cluster that is founded.
@@ -246,6 +267,7 @@ impl LocalExecutor {
             ),
         };
         let mut command = self.home.child_command(&line.packed_if(etcd.is_none()), naming)?;
+        command.env(RESTORE_STATUS_VARIABLE, self.home.scratch_dir().join(STATUS_FILE));
         let output = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().await;
         let output = output.map_err(io_error("make a snapshot in", self.home.dir()))?;
         let [result, errors] =

@@ -115,13 +115,21 @@ impl Executor for LocalTurn<'_> {
         self.local.take_up_recovery(self.spec, self.wanted, seen, self.print).await
     }
 
-    async fn prepare(&mut self, seen: &Observed, _: &Step) -> Result<Option<Outcome>, LocalError> {
+    async fn prepare(
+        &mut self,
+        seen: &Observed,
+        step: &Step,
+    ) -> Result<Option<Outcome>, LocalError> {
         for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
             change_trial::end_trial(&self.local.home.node_home(name));
         }
         let installed =
             seen.rollout.target.programs.first().filter(|_| seen.rollout.unreadable.is_none());
         self.local.follow_rollout(self.wanted, seen, installed.map(String::as_str));
+
+        if matches!(step, Step::Found { founding: None, .. }) {
+            return self.local.check_bootstrap(self.spec, &self.wanted.name).await;
+        }
         Ok(None)
     }
 

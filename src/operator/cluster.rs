@@ -241,7 +241,8 @@ fn is_pruned_form(stored: Option<&ClusterStatus>, whole: &ClusterStatus) -> bool
 /// A status without the fields that the CRD of an earlier release lacks. They only report. A field on
 /// which a step rests must not be added here, because it would count as recorded although it is not.
 fn without_details(status: &ClusterStatus) -> ClusterStatus {
-    let mut status = ClusterStatus { problems: Vec::new(), store: None, ..status.clone() };
+    let mut status =
+        ClusterStatus { problems: Vec::new(), store: None, restore: None, ..status.clone() };
     for member in &mut status.members {
         (member.machine, member.down_since) = (None, None);
     }

@@ -154,7 +154,7 @@ async fn end_backups(it: &Scenario) {
 }
 
 /// Waits until the cluster of this name is blocked with these words, and has founded nothing.
-async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
+pub(crate) async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
     let status = async || it.object_of(name).await.and_then(|it| it.status).unwrap_or_default();
     until(&format!("{name} to say {words:?}"), seconds(120), async || {
         match status().await.blocked {
@@ -226,9 +226,11 @@ async fn recover(it: &Scenario, source: &[&str]) -> usize {
 async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
     scenario("backup", async |it| {
         let Some(store) = start_s3(it).await else { return };
+        it.make(json!({"replicas": 3, "tls": {}, "auth": {}})).await;
+        // With these credentials, the store would have held up the bootstrap.
         set_credentials(it, "wrong").await;
         let backup = json!({"store": store, "encryption": {"identitySecret": "key"}});
-        it.make(json!({"replicas": 3, "tls": {}, "auth": {}, "backup": backup})).await;
+        it.patch(json!({"backup": backup})).await;
         let is_refused = |it: &BackupStatus| it.describe().contains("check that the credentials");
         backups_are(it, is_refused).await;
         let status = it.status().await;
@@ -456,8 +458,13 @@ async fn a_deleted_key_comes_back_from_a_time_into_the_cluster_and_into_a_new_on
         let restore = json!({"from": from, "at": {"time": time}});
         it.apply_as("r", json!({"replicas": 3, "restore": restore})).await;
         until("three voters", seconds(240), async || it.settled_of("r", 3).await).await;
+        let restored = it.object_of("r").await.and_then(|object| object.status?.restore);
+        let restored = restored.expect("what was restored");
+        assert_eq!(restored.revision.unsigned_abs(), revision);
+        assert!(restored.first_revision > restored.revision + 1_000_000_000, "{restored}");
         for pod in it.pods_of("r").await {
-            assert_eq!(revision_of(it, &pod.name_any()).await, revision);
+            let first_revision = restored.first_revision.unsigned_abs();
+            assert_eq!(revision_of(it, &pod.name_any()).await, first_revision);
         }
         it.writer().none_failed("a key written back, and a restore beside the cluster").await;
     })

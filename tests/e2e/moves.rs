@@ -4,7 +4,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::backup::create_claim;
+use super::backup::{backups_are, create_claim, restore_is_blocked};
+use super::exec::run_in;
 use super::exec::try_run_in_member;
 use super::people::{plugin, said};
 use super::scenario::{CLUSTER, Scenario, scenario};
@@ -90,12 +91,36 @@ async fn a_cluster_is_founded_from_a_snapshot_file_on_a_claim() {
         .await;
 
         let restore = json!({"from": {"store": store, "snapshot": "etcd.db"}});
-        let begun = it.apply(json!({"replicas": 1, "tls": {"client": {"mode": "Disabled"}}, "restore": restore})).await;
+        let mut spec = json!({
+            "replicas": 1, "tls": {"client": {"mode": "Disabled"}}, "restore": restore,
+            "backup": {"store": store, "drillSchedule": "never"}, "deletionPolicy": "Delete",
+        });
+        let begun = it.apply(spec.clone()).await;
         it.settles(1, seconds(180)).await;
         let restarted = it.watch.first(begun, "stop c-0").expect("the pod of the restore is replaced");
         assert!(it.watch.first(begun, "c Ready;").is_none_or(|at| at > restarted), "Ready came before the restart");
         let saved = try_run_in_member(it, &it.pods().await[0].name_any(), &["snapshot", "save", "/var/lib/quorate/check.db"]);
-        assert!(saved.unwrap().contains("Saved revision 41 "));
+        assert!(saved.unwrap().contains("Saved revision 1000000041 "));
+        let restored = it.status().await.restore.expect("what was restored");
+        assert_eq!(restored.to_string(), "revision 41, from etcd.db in the claim backups; raised to 1000000041");
+
+        // The cluster is lost with its volume, and the restore was left in its manifest.
+        let job = backups_are(it, |backup| backup.ready).await.pod.expect("the pod of the job");
+        assert!(run_in(it, &job, &["backup", "list"]).contains(&format!("name        {}/c", it.namespace)));
+        let former = format!("{}/1", it.status().await.cluster_id.expect("an ID"));
+        it.delete().await;
+        until("its volume to go", seconds(60), async || {
+            let left = it.volumes().await.len();
+            if left == 0 { Ok(()) } else { Err(format!("{left} are left")) }
+        })
+        .await;
+        it.apply(spec.clone()).await;
+        restore_is_blocked(it, "c", &format!("acknowledgeFormer: \"{former}\"")).await;
+        assert_eq!(it.pods().await, []);
+
+        spec["backup"]["acknowledgeFormer"] = json!(former);
+        it.apply(spec).await;
+        it.settles(1, seconds(180)).await;
     })
     .await;
 }

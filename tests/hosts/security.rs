@@ -161,21 +161,25 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         for host in hosts {
             host.power_off();
         }
+        for host in hosts {
+            install(host, &file, &ca);
+        }
+        third.reports("the former backups", |status| status.mentions("acknowledgeFormer"));
         let restore = |at: &str| {
-            with_fields(
-                lab,
-                &["tls: {}", &auth, &format!("restore: {{from: {{{store}}}, at: {{{at}}}}}")],
-            )
+            let restore = format!("restore: {{from: {{{store}}}, at: {{{at}}}}}");
+            with_fields(lab, &["tls: {}", &auth, &backup, &restore])
         };
         for host in hosts {
-            install(host, &restore("revision: 999"), &ca);
+            host.write_file(&restore("revision: 999"));
         }
         third.reports("the unusable revision", |it| it.mentions("spec.restore: "));
         assert!(hosts.iter().all(|host| host.node().is_none()));
         for host in hosts {
             host.write_file(&restore(""));
         }
-        assert_ne!(third.is_healthy().json["clusterId"], id);
+        let restored = third.is_healthy().json;
+        assert_ne!(restored["clusterId"], id);
+        assert_eq!(restored["restore"]["cluster"], id);
         third.answers("users/alice", "get /app/b", "second");
 
         let renewed = restore("").replace("tls: {}", "tls: {client: {names: [db.example.org]}}");

@@ -16,7 +16,6 @@ use serde_json::Value;
 on_both_engines![
     backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data,
     a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write,
-    an_empty_cluster_beside_former_backups_is_degraded_until_a_person_acknowledges_them,
 ];
 
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
@@ -63,6 +62,11 @@ fn verify_recovered(cluster: &Cluster, written: &Written) {
     verify_at(&cluster.endpoints(), written);
 }
 
+fn restore_status(cluster: &Cluster) -> Value {
+    let ran = cluster.quorate(&["status", "-o", "json"]);
+    serde_json::from_str::<Value>(&ran.stdout).unwrap()["restore"].take()
+}
+
 #[track_caller]
 fn wait_for_blocked(cluster: &Cluster) {
     cluster.with_up(|up| up.wait_for_line("quorate recover", SOON));
@@ -103,9 +107,8 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     };
     let (to, identity) = source(&key);
     cluster.declare(&[&format!("backup: {{{to}, encryption: {{{identity}}}, changesSeconds: 1}}")]);
-    cluster.start_up(&[]);
-    cluster.told_in_order(&["nothing is known to be restorable"]);
     fs::create_dir(&store).unwrap();
+    cluster.start_up(&[]);
     wait_for_drill(&cluster);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
     // A file that has lost the section of the key ends no encryption.
@@ -121,7 +124,7 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     let written = writer.stop();
     let revision = wait_for_archive(&cluster);
     cluster.etcdctl_says(3, &["del", "--prefix", PREFIX]);
-    wait_for_archive(&cluster);
+    let highest = wait_for_archive(&cluster);
 
     let copy = Cluster::declared_on(engine, 3);
     let declare = |key: &Path| {
@@ -137,9 +140,14 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     assert!(!copy.data("etcd1").exists());
     declare(&key);
     copy.up();
-    copy.verify_all(&written);
     assert_ne!(copy.answered().cluster, id);
-    assert_eq!(wire::status(&copy.endpoints()[0]).unwrap().revision, revision);
+    assert_eq!(wire::status(&copy.endpoints()[0]).unwrap().revision, highest + 1_000_000_000);
+    verify_recovered(&copy, &written);
+    let restored = restore_status(&copy);
+    assert_eq!(restored["source"], store.to_str().unwrap());
+    assert_eq!(restored["cluster"], format!("{id:x}"));
+    assert_eq!(restored["revision"], revision);
+    assert_eq!(restored["firstRevision"], highest + 1_000_000_000);
     check_target_of_put(&cluster, &copy);
     drop(copy);
 
@@ -220,6 +228,7 @@ fn the_only_member_with_a_damaged_value_is_recovered_with_salvage() {
     )]);
     cluster.up();
     let id = cluster.answered().cluster;
+    assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, 1_000_000_004);
     kill_all_of(&cluster.home.path());
     flip_stored_text(&cluster.data("etcd1"), "new-0");
     cluster.start_up(&[]);
@@ -236,60 +245,79 @@ fn the_only_member_with_a_damaged_value_is_recovered_with_salvage() {
     assert_eq!(keys, [(b"k1".to_vec(), b"intact".to_vec())].into());
 }
 
-fn an_empty_cluster_beside_former_backups_is_degraded_until_a_person_acknowledges_them(
-    engine: Engine,
-) {
-    let [cluster, neighbour, successor] = [1; 3].map(|it| Cluster::declared_on(engine, it));
-    let store = cluster.home.dir().join("store");
-    fs::create_dir(&store).unwrap();
-    let declare = |cluster: &Cluster, more: &str| {
-        let store = format!("store: {{path: {}}}", store.display());
-        cluster.declare(&[&format!(
-            "backup: {{{store}, changesSeconds: 1, drillSchedule: never{more}}}"
-        )]);
-    };
-    let expect = |cluster: &Cluster, code, words: &str| {
-        eventually(words, SOON, || {
-            let ran = cluster.quorate(&["status"]);
-            let is_so = ran.code == Some(code) && ran.stdout.contains(words);
-            if is_so { Ok(()) } else { Err(ran.text()) }
+/// Waits until the bootstrap is held up for this reason, with these words.
+#[track_caller]
+fn wait_for_hold(cluster: &Cluster, reason: &str, words: &str) {
+    eventually(reason, SOON, || {
+        let ran = cluster.quorate(&["status", "-o", "json"]);
+        let status: Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
+        let is_held = status["problems"].as_array().into_iter().flatten().any(|problem| {
+            problem["reason"] == reason && problem["cause"].as_str().unwrap().contains(words)
         });
+        if is_held { Ok(()) } else { Err(ran.text()) }
+    });
+    assert!(!cluster.data("etcd1").exists());
+}
+
+/// The store is read before any engine runs, so one engine is enough.
+#[test]
+fn after_a_lost_home_the_same_file_serves_neither_an_empty_nor_an_old_state() {
+    let cluster = Cluster::declared(1);
+    let store = cluster.home.dir().join("store");
+    let place = format!("store: {{path: {}}}", store.display());
+    let backup = |more: &str| {
+        format!("backup: {{{place}, changesSeconds: 1, drillSchedule: never, {more}}}")
     };
-    declare(&cluster, "");
-    cluster.up();
-    cluster.etcdctl_says(3, &["put", "k", "v"]);
+    let restore = |id: u64, more: &str| {
+        format!("restore: {{from: {{{place}, cluster: \"{id:x}\"}}, {more}}}")
+    };
+    let write_and_lose_home = |value: &str| {
+        let id = cluster.answered().cluster;
+        cluster.etcdctl_says(3, &["put", "k", value]);
+        wait_for_archive(&cluster);
+        cluster.interrupt_up(Signal::TERM);
+        fs::remove_dir_all(cluster.home.path()).unwrap();
+        id
+    };
+    let value = || wire::local_keys(&cluster.endpoints()[0], "k").unwrap().into_values().next();
+
+    // A directory that is missing may be a volume that is not mounted.
+    cluster.declare(&[&backup("")]);
+    cluster.start_up(&[]);
+    wait_for_hold(&cluster, "BackupStoreUnread", "there is no directory");
+    fs::create_dir(&store).unwrap();
+    cluster.answered();
     wait_for_archive(&cluster);
-    let former = format!("\"{:x}/1\"", cluster.answered().cluster);
-    declare(&neighbour, "");
+    cluster.etcdctl_says(3, &["put", "k", "early"]);
+    let listed: Value =
+        serde_json::from_str(&cluster.quorate(&["backup", "list", "-o", "json"]).stdout).unwrap();
+    assert_eq!(listed[0]["name"], "scenario");
+    assert_eq!(listed[0]["namespace"], Value::Null);
+    let first = write_and_lose_home("first");
+
+    let mut neighbour = Cluster::declared(1);
+    neighbour.spec.name = "neighbour".to_owned();
+    neighbour.declare(&[&backup("")]);
     neighbour.up();
-    expect(&neighbour, 0, "up to date");
     drop(neighbour);
 
-    // At other addresses the new cluster has another ID, as it always has on Kubernetes.
-    cluster.interrupt_up(Signal::TERM);
-    declare(&successor, "");
-    successor.start_up(&[]);
-    expect(&successor, 3, &former);
-    drop(successor);
+    cluster.start_up(&[]);
+    wait_for_hold(&cluster, "FormerBackups", &format!("acknowledgeFormer: \"{first:x}/1\""));
+    cluster.declare(&[&backup(""), &restore(first, "at: {revision: 2}, bumpRevision: 0")]);
+    cluster.answered();
+    assert_eq!(value(), Some(b"early".to_vec()));
+    assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, 2);
+    let second = write_and_lose_home("second");
 
-    fs::remove_dir_all(cluster.home.path()).unwrap();
+    // The restore was left in the file.
     cluster.start_up(&[]);
-    expect(&cluster, 3, &former);
-    cluster.told_in_order(&["spec.restore"]);
-    cluster.interrupt_up(Signal::TERM);
-    cluster.start_up(&[]);
-    expect(&cluster, 3, "up to date");
-    expect(&cluster, 3, &former);
-    declare(&cluster, &format!(", acknowledgeFormer: {former}"));
-    expect(&cluster, 0, "up to date");
+    wait_for_hold(&cluster, "FormerBackups", &format!("newer than {first:x}/1"));
+    cluster.declare(&[&backup(&format!("acknowledgeFormer: \"{second:x}/1\""))]);
+    cluster.answered();
+    assert_eq!(value(), None);
+    assert_eq!(write_and_lose_home("third"), first);
 
-    // The acknowledgement does not cover the next loss, and newer backups do not hide older ones.
-    cluster.etcdctl_says(3, &["put", "k", "w"]);
-    cluster.etcdctl_says(3, &["put", "k", "x"]);
-    wait_for_archive(&cluster);
-    cluster.interrupt_up(Signal::TERM);
-    fs::remove_dir_all(cluster.home.path()).unwrap();
+    // The acknowledgement does not cover the next loss.
     cluster.start_up(&[]);
-    expect(&cluster, 3, "timeline 2, to revision 3");
-    expect(&cluster, 3, "timeline 1, to revision 2");
+    wait_for_hold(&cluster, "FormerBackups", &format!("acknowledgeFormer: \"{first:x}/2\""));
 }

@@ -221,5 +221,7 @@ fn clients_move_to_a_standby_and_back_without_a_lost_write(engine: Engine) {
         "restore: {{from: {{store: {{path: {dir}}}, snapshot: final 100%.db}}}}"
     )]);
     successor.up();
+    // etcd hashes no revision that is compacted.
+    successor.etcdctl_says(3, &["put", "restored", "yes"]);
     verify_at(&successor.endpoints(), &written);
 }

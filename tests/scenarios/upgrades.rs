@@ -117,8 +117,10 @@ fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails(en
     let store = cluster.home.dir().join("store");
     let backup =
         format!("store: {{path: {}}}, changesSeconds: 0, drillSchedule: never", store.display());
-    cluster.declare(&[&format!("backup: {{{backup}}}")]);
     cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"canaryStartMs": 5000}"#)]);
+    // A store that does not exist would hold up the bootstrap.
+    cluster.healed();
+    cluster.declare(&[&format!("backup: {{{backup}}}")]);
     cluster.told_in_order(&["nothing is known to be restorable"]);
     let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
     install(&etcd, PANICS);

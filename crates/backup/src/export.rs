@@ -22,6 +22,8 @@ const UNKNOWN_LEASE_TTL_SECONDS: i64 = 60;
 pub struct Exported {
     /// What the quota of a restored cluster counts of it.
     pub bytes: u64,
+    /// The revision with which a restored cluster begins.
+    pub revision: i64,
     /// Whether it has the revisions before its last one, as far as the backups do.
     pub has_history: bool,
     /// The compacted revision of its full.
@@ -91,7 +93,12 @@ impl Reader<'_> {
             FileFormat::Etcd => self.write_etcd_file(resolved, output, raised, &is_kept)?,
             FileFormat::Packed => self.write_packed_file(resolved, output, raised, &is_kept)?,
         };
-        Ok(Exported { bytes, has_history: raised.is_none(), compacted: full.compacted })
+        Ok(Exported {
+            bytes,
+            revision: raised.unwrap_or(resolved.revision),
+            has_history: raised.is_none(),
+            compacted: full.compacted,
+        })
     }
 
     /// Returns the summary of the full, and the size of the file.

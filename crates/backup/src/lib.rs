@@ -20,6 +20,7 @@ mod destination;
 mod drill;
 mod error;
 mod export;
+mod former;
 mod job;
 mod old_keys;
 mod reach;
@@ -40,11 +41,12 @@ pub use destination::{Destination, KeyState, PutOutcome};
 pub use drill::Drill;
 pub use error::BackupError;
 pub use export::{Exported, raised_revision};
+pub use former::Bootstrap;
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
 pub use quorate_cluster::backup_job::{
-    Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
-    RestoreReport, Timeline, V2_KEYS_WARNING,
+    ClusterName, Comparison, DrillReport, FullState, Gap, JobState, RestorableRange, RestoreReport,
+    Timeline, V2_KEYS_WARNING,
 };
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Point, Reader, Resolved};

@@ -11,10 +11,11 @@ use quorate_io::clock::Clock;
 
 use super::alternatives::refuse_point;
 use super::archive::{Change, Object, SegmentCache};
+use super::setting::AT;
 use super::{Archive, BackupError, Catalog, Result};
 
 /// A running job confirms twice a second that it has all changes. If it has not for longer than this,
-/// it was interrupted or lagged, and a time in between gets a warning.
+/// it was interrupted or lagged, and a time in between is refused.
 const MAX_UNCONFIRMED_MILLIS: u64 = 2000;
 
 /// A point in the history of a cluster.
@@ -92,11 +93,10 @@ impl Reader<'_> {
         point: Point,
         mut earlier: Option<Resolved>,
     ) -> Result<Resolved> {
-        let mut warnings = Vec::new();
         let (revision, time) = match point {
             Point::Latest => (self.catalog.last_revision(), None),
             Point::Revision(revision) => (revision, None),
-            Point::Time(time) => (self.revision_at(time, &mut warnings)?, Some(time)),
+            Point::Time(time) => (self.revision_at(time)?, Some(time)),
         };
         // A later full can have the same revision, but other users and roles.
         let fits =
@@ -113,13 +113,13 @@ impl Reader<'_> {
                 break;
             }
             if let Some(earlier) = earlier.take().filter(|it| it.full == full) {
-                warnings.extend(self.catalog.problems());
+                let warnings = self.catalog.problems();
                 return Ok(Resolved { revision, warnings, segments, ..earlier });
             }
             match self.read_full(&full) {
                 Err(BackupError::Damaged(reason)) => self.catalog.mark_damaged(full, reason),
                 snapshot => {
-                    warnings.extend(self.catalog.problems());
+                    let warnings = self.catalog.problems();
                     let snapshot = snapshot?;
                     let cache =
                         SegmentCache::new(&self.archive.scratch, snapshot.metadata()?.len())?;
@@ -135,7 +135,7 @@ impl Reader<'_> {
         self.archive.read_full(self.catalog.timeline, full)
     }
 
-    fn revision_at(&self, time: Timestamp, warnings: &mut Vec<String>) -> Result<i64> {
+    fn revision_at(&self, time: Timestamp) -> Result<i64> {
         let earlier = self.catalog.objects().filter(|it| it.time <= time);
         let last = earlier.map(|it| (it.revision, it.time)).max();
         let refusal = || refuse_point(self.archive, &self.catalog, Point::Time(time));
@@ -165,12 +165,44 @@ impl Reader<'_> {
             next_received_at.is_some_and(|it| it.since(known_until) <= MAX_UNCONFIRMED_MILLIS);
         if time > known_until && !was_job_following {
             let (known_until, time) = (format_time(known_until), format_time(time));
-            warnings.push(format!(
-                "this is the state of {known_until}; the backups do not show what changed from \
-                 then until {time}"
-            ));
+            let reach = match next_received_at {
+                Some(next) => format!(
+                    "and do not show when later changes were made until {}",
+                    format_time(next)
+                ),
+                None => "and do not show what has changed since".to_owned(),
+            };
+            return Err(BackupError::Invalid(format!(
+                "{time} cannot be restored: the backups reach up to {known_until}, {reach}; for that \
+                 state, give {AT} with that time or the revision {revision}"
+            )));
         }
         Ok(revision)
+    }
+
+    /// A time at which the cluster had the resolved revision. For the end of the backups, it is the last
+    /// such time that is known.
+    ///
+    /// # Errors
+    ///
+    /// If a segment cannot be read.
+    pub fn time_of(&self, resolved: &Resolved) -> Result<Timestamp> {
+        let ranges = self.catalog.ranges();
+        if let Some(range) = ranges.iter().find(|range| range.last_revision == resolved.revision) {
+            return Ok(range.until);
+        }
+
+        let mut time = resolved.full.time;
+        if let Some(last) = resolved.segments.last() {
+            let cache = Some(&resolved.cache);
+            self.read_changes(&[*last], cache, resolved.revision - 1, |record, change| {
+                if record.revision.main == resolved.revision {
+                    time = Timestamp(change.received_at);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(time)
     }
 
     fn read_changes(

@@ -1,9 +1,11 @@
-//! What a reconciler reports of a cluster's backups. Times are written as in RFC 3339.
+//! What a reconciler reports of a cluster's backups, and of its restore. Times are written as in RFC 3339.
+
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Fault;
+use crate::{ClusterId, Fault};
 
 /// The state of a cluster's backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -48,10 +50,6 @@ pub struct BackupStatus {
     /// The last time that changes could not be archived. The gap lasts until the next full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_gap: Option<BackupEvent>,
-    /// Set if the cluster was bootstrapped empty although its store has earlier backups, until
-    /// `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub founded_empty: Option<String>,
 }
 
 /// A full backup, a drill or a gap.
@@ -102,5 +100,49 @@ impl BackupStatus {
             },
             (Some(problem), Some(until)) => format!("restorable until {until}: {problem}"),
         }
+    }
+}
+
+/// What a cluster has got from `spec.restore`.
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct RestoreStatus {
+    /// The store, or the snapshot file in it.
+    pub source: String,
+    /// The ID of the cluster that was backed up; absent for a snapshot file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub cluster: Option<ClusterId>,
+    /// The timeline of that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<u32>,
+    /// The revision whose keys were restored.
+    pub revision: i64,
+    /// When that cluster had this revision; absent for a snapshot file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// The revision with which the new cluster has begun.
+    pub first_revision: i64,
+    /// The size of the restored data, as a quota counts it.
+    pub bytes: u64,
+}
+
+impl fmt::Display for RestoreStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {}", self.revision)?;
+        if let Some((cluster, timeline)) = self.cluster.zip(self.timeline) {
+            write!(f, " of cluster {cluster}, timeline {timeline}")?;
+        }
+        if let Some(time) = &self.time {
+            write!(f, ", as of {time}")?;
+        }
+        write!(f, ", from {}", self.source)?;
+        if self.first_revision != self.revision {
+            write!(f, "; raised to {}", self.first_revision)?;
+        }
+        Ok(())
     }
 }

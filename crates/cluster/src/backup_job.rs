@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,9 +42,6 @@ pub struct JobState {
     pub uncompared_since: Option<Timestamp>,
     /// The last time that changes could not be archived.
     pub last_gap: Option<Gap>,
-    /// The backups in the store that end before those of this founding begin, newest first.
-    #[serde(default)]
-    pub former_backups: Vec<FormerBackups>,
 }
 
 /// A full in the store.
@@ -69,16 +67,53 @@ pub struct Gap {
     pub reason: String,
 }
 
-/// The last state that can be restored from a former history.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct FormerBackups {
-    /// Their timeline.
-    #[serde(flatten)]
-    pub timeline: Timeline,
-    /// Their last revision.
-    pub revision: i64,
-    /// When the former cluster last had that revision.
-    pub until: Timestamp,
+/// The name by which a cluster recognises its backups, because its ID changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterName {
+    /// `metadata.name`.
+    pub name: String,
+    /// `None` outside of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
+impl ClusterName {
+    /// The most bytes of a name or a namespace, as in Kubernetes.
+    const MAX_PART_BYTES: usize = 253;
+
+    /// The name of a cluster on one machine or on hosts.
+    pub fn without_namespace(name: &str) -> ClusterName {
+        ClusterName { name: name.to_owned(), namespace: None }
+    }
+}
+
+/// Reads what `Display` prints.
+impl FromStr for ClusterName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<ClusterName, Self::Err> {
+        let is_valid = |part: &str| {
+            (1..=Self::MAX_PART_BYTES).contains(&part.len())
+                && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        };
+        let (namespace, name) = match text.split_once('/') {
+            Some((namespace, name)) => (Some(namespace), name),
+            None => (None, text),
+        };
+        if !is_valid(name) || !namespace.is_none_or(is_valid) {
+            return Err("write NAME or NAMESPACE/NAME, each of 1 to 253 letters, digits and -._");
+        }
+        Ok(ClusterName { name: name.to_owned(), namespace: namespace.map(str::to_owned) })
+    }
+}
+
+impl fmt::Display for ClusterName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(f, "{namespace}/{}", self.name),
+            None => f.write_str(&self.name),
+        }
+    }
 }
 
 /// One history of a cluster, in which a revision always means the same state. A cluster ID can

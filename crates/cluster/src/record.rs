@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::RestoreStatus;
 use super::{
     ClusterId, FoundingId, MemberId, NodeName, Timestamp, Wanted, founding_cluster_id,
     founding_member_id,
@@ -31,6 +32,9 @@ pub struct Founding {
     pub started: BTreeSet<NodeName>,
     /// The cluster ID, set once a quorum has answered with it and never unset afterwards.
     pub cluster: Option<ClusterId>,
+    /// What `spec.restore` has brought, once that is known. Releases before 0.5 have not recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Box<RestoreStatus>>,
 }
 
 impl Founding {
@@ -45,13 +49,14 @@ impl Founding {
             nodes: founders.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
             started: BTreeSet::new(),
             cluster: None,
+            restore: None,
         }
     }
 
     /// Stands for the founding of a cluster that somebody else runs, of which only the ID is known.
     pub fn external(cluster: ClusterId) -> Founding {
         let (token, nodes, started) = Default::default();
-        Founding { id: FoundingId(0), token, nodes, started, cluster: Some(cluster) }
+        Founding { id: FoundingId(0), token, nodes, started, cluster: Some(cluster), restore: None }
     }
 
     /// Whether the cluster is founded from a snapshot. The token tells that, so that it is known

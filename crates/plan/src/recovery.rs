@@ -18,9 +18,9 @@ use crate::Step;
 /// Why a paused cluster is not recovered. The end of the pause may bring its quorum back.
 pub const PAUSED: &str = "the cluster is paused; set spec.paused to false first";
 
-/// What each recovery adds to the revision. etcd's manual names this number as more than a cluster
+/// What each recovery or restore adds to the revision. etcd's manual names this number as more than a cluster
 /// writes between two backups.
-const REVISION_BUMP: u64 = 1_000_000_000;
+pub const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// What a recovery adds to the revision. The backups of a recovered cluster may end before the
 /// revisions that an earlier recovery has given out, so each one jumps further than the one before.

@@ -78,6 +78,8 @@ pub struct Failures {
     series: BTreeMap<Work, Series>,
     recent: Vec<(Work, String)>,
     pub(crate) standstill: Standstill,
+    /// Why the store of `spec.backup` holds up the bootstrap that is due.
+    pub(crate) held_bootstrap: Option<Problem>,
 }
 
 /// The failures of one kind of work in a row.
@@ -195,10 +197,19 @@ impl Failures {
         std::mem::take(&mut self.recent)
     }
 
-    /// The lasting failures, and a standstill.
+    /// Forgets what has held up the bootstrap, because the store no longer matters to it.
+    pub fn release_bootstrap(&mut self) {
+        self.held_bootstrap = None;
+    }
+
+    /// The lasting failures, a bootstrap that is held up, and a standstill.
     pub fn problems(&self) -> Vec<Problem> {
         let lasting = self.series.values().filter_map(|it| it.reported.as_ref());
-        lasting.map(|it| it.0.problem()).chain(self.standstill.problem()).collect()
+        lasting
+            .map(|it| it.0.problem())
+            .chain(self.held_bootstrap.clone())
+            .chain(self.standstill.problem())
+            .collect()
     }
 }
 

@@ -326,6 +326,7 @@ mod tests {
                 nodes: BTreeMap::new(),
                 started: BTreeSet::new(),
                 cluster: Some(ClusterId(1)),
+                restore: None,
             };
             let now = Timestamp(second * 1000);
             history.record_node(&name, &process, read, Health::NotAsked, false, now);

@@ -3,6 +3,7 @@
 
 pub mod auth;
 pub mod backup;
+pub mod bootstrap_check;
 pub mod certificates;
 mod compaction;
 mod disk_check;

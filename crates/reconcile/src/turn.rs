@@ -97,6 +97,9 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
         (not_now(failures.last(Work::STEP).map_or("", |it| it.cause())), StatusWrite::Due)
     });
     failures.standstill.observe(&observed, &step, &outcome);
+    if !matches!(step, Step::Found { founding: None, .. }) {
+        failures.release_bootstrap();
+    }
 
     let wanted = executor.wanted();
     let report = Report::new(wanted, &observed, planned, &executor.facts(&seen));

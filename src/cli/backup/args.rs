@@ -303,20 +303,24 @@ impl TimelineArgs {
         Ok((newest, warning))
     }
 
-    /// A warning if `latest` was taken from a former timeline because the last one is still empty.
-    pub(super) fn outdated_warning(self, reader: &Reader, point: Point) -> Result<Option<String>> {
+    /// Refuses to take `latest` from a former timeline because the last one is still empty.
+    pub(super) fn check_latest(self, reader: &Reader, point: Point) -> Result<()> {
         if self.timeline.is_some() || !matches!(point, Point::Latest) {
-            return Ok(None);
+            return Ok(());
         }
         let used = reader.catalog.timeline;
         let last = reader.archive.timelines(Some(used.cluster))?.pop();
-        Ok(last.filter(|it| it.number > used.number).map(|last| {
-            format!(
-                "this is the end of timeline {}, and lacks the cluster's later writes; timeline {} \
-                 has begun since, but has no backup yet",
-                used.number, last.number
-            )
-        }))
+        if let Some(last) = last.filter(|last| last.number > used.number) {
+            refuse!(
+                "the latest state cannot be restored: the backups reach up to {end}, and timeline \
+                 {later} has begun since, but has no backup yet; for that state, give {TIMELINE} \
+                 {number}",
+                end = reader.catalog.describe_end(),
+                later = last.number,
+                number = used.number
+            );
+        }
+        Ok(())
     }
 }
 

@@ -1,9 +1,14 @@
 //! The command `quorate backup export`, which writes a snapshot file from the backups.
 
+use std::fs::{self, File};
 use std::io::{self, Seek};
 
+use indicatif::ProgressBar;
 use quorate_backup::setting::AT;
-use quorate_backup::{Point, Reader, Timeline};
+use quorate_backup::{Archive, Point, Reader, format_time};
+use quorate_cluster::backup::RestoreStatus;
+use quorate_cluster::render::backup::RESTORE_STATUS_VARIABLE;
+use quorate_plan::recovery::REVISION_BUMP;
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
 use super::{print_reach, print_warnings, run_interruptibly};
@@ -29,6 +34,12 @@ pub(super) struct Args {
     /// Add this to the revision, and mark all earlier revisions as compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
+    /// Raise the revision far above all that the store knows, as `spec.restore` does by default.
+    #[arg(long, hide = true, conflicts_with = "bump_revision")]
+    above_store: bool,
+    /// Write what was exported to this file, for the status of the restored cluster.
+    #[arg(long, hide = true, env = RESTORE_STATUS_VARIABLE)]
+    status_file: Option<PathBuf>,
     /// The quota of the cluster to restore. If the history would crowd it, leave the history out
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     quota_backend_bytes: Option<u64>,
@@ -52,49 +63,117 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     let mut written =
         output.as_ref().map_or_else(|| archive.scratch.file(), |it| it.file().try_clone())?;
     let file = written.try_clone()?;
-    let (origin, revision, bytes) = run_interruptibly(move |bar| {
-        if let Some(name) = args.snapshot {
-            bar.set_message("reading the snapshot");
-            let revision = archive.copy_snapshot(&name, &file, args.bump_revision)?;
-            return Ok((name, revision, file.metadata()?.len()));
-        }
-        let catalog = args.timelines.catalog_at(&archive, at)?;
-        let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
-        let mut resolved = reader.resolve(at)?;
-        resolved.warnings.extend(args.timelines.outdated_warning(&reader, at)?);
-        let format = args.format.preferred();
-        let quota = args.quota_backend_bytes.filter(|_| args.bump_revision == 0);
-        let exported = match quota {
-            None => reader.export(&resolved, &file, format, args.bump_revision)?,
-            Some(quota) => reader.export_for_quota(&resolved, &file, format, quota)?,
+    let status = run_interruptibly(move |bar| {
+        let status = match &args.snapshot {
+            Some(name) => copy_snapshot(&args, &archive, name, &file, bar)?,
+            None => export_point(&args, &archive, at, &file, bar)?,
         };
-        if let Some(quota) = quota.filter(|_| !exported.has_history) {
-            resolved.warnings.push(format!(
-                "the history is left out, because it is too large for a quota of {}; the keys are \
-                 those of revision {}, and the file is compacted at the next one",
-                human_bytes(quota),
-                resolved.revision
-            ));
+        if let Some(quota) = args.quota_backend_bytes.filter(|quota| status.bytes > *quota) {
+            let [bytes, quota] = [status.bytes, quota].map(human_bytes);
+            print_warnings(
+                bar,
+                [format!(
+                    "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise its \
+                 quota-backend-bytes"
+                )],
+            );
         }
-        print_warnings(bar, &resolved.warnings);
-        print_reach(bar, &reader.catalog);
-        let Timeline { cluster, number } = reader.catalog.timeline;
-        Ok((format!("cluster {cluster}, timeline {number},"), resolved.revision, exported.bytes))
+        if let Some(path) = &args.status_file {
+            fs::write(path, serde_json::to_vec(&status)?)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(status)
     })?;
-    if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
-        let [bytes, quota] = [bytes, quota].map(human_bytes);
-        warn_of([format!(
-            "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise its \
-             quota-backend-bytes"
-        )]);
-    }
+
     if let Some(output) = output {
-        finish(output, &origin, revision)?;
+        let origin = match status.cluster.zip(status.timeline) {
+            Some((cluster, timeline)) => format!("cluster {cluster}, timeline {timeline},"),
+            None => status.source,
+        };
+        finish(output, &origin, status.revision)?;
     } else {
         written.rewind()?;
         io::copy(&mut written, &mut io::stdout()).context("cannot send the file")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A file says nothing of the revisions that its cluster had later, so only a constant can be added.
+fn copy_snapshot(
+    args: &Args,
+    archive: &Archive,
+    name: &str,
+    file: &File,
+    bar: &ProgressBar,
+) -> Result<RestoreStatus> {
+    bar.set_message("reading the snapshot");
+    let bump = if args.above_store { REVISION_BUMP } else { args.bump_revision };
+    let revision = archive.copy_snapshot(name, file, bump)?;
+
+    Ok(RestoreStatus {
+        source: format!("{name} in {}", archive.store.location()),
+        cluster: None,
+        timeline: None,
+        revision,
+        time: None,
+        first_revision: revision.saturating_add_unsigned(bump),
+        bytes: file.metadata()?.len(),
+    })
+}
+
+fn export_point(
+    args: &Args,
+    archive: &Archive,
+    at: Point,
+    file: &File,
+    bar: &ProgressBar,
+) -> Result<RestoreStatus> {
+    let catalog = args.timelines.catalog_at(archive, at)?;
+    let mut reader = Reader { archive, catalog, progress: &|text| bar.set_message(text) };
+    args.timelines.check_latest(&reader, at)?;
+    let mut resolved = reader.resolve(at)?;
+    let revision = resolved.revision;
+    let bump =
+        if args.above_store { bump_above_store(archive, revision)? } else { args.bump_revision };
+
+    let format = args.format.preferred();
+    let quota = args.quota_backend_bytes.filter(|_| bump == 0);
+    let exported = match quota {
+        None => reader.export(&resolved, file, format, bump)?,
+        Some(quota) => reader.export_for_quota(&resolved, file, format, quota)?,
+    };
+    if let Some(quota) = quota.filter(|_| !exported.has_history) {
+        resolved.warnings.push(format!(
+            "the history is left out, because it is too large for a quota of {}; the keys are \
+             those of revision {revision}, and the file is compacted at the next one",
+            human_bytes(quota)
+        ));
+    }
+    print_warnings(bar, &resolved.warnings);
+    print_reach(bar, &reader.catalog);
+
+    let time = if let Point::Time(time) = at { time } else { reader.time_of(&resolved)? };
+    let timeline = reader.catalog.timeline;
+    Ok(RestoreStatus {
+        source: archive.store.location().to_string(),
+        cluster: Some(timeline.cluster),
+        timeline: Some(timeline.number),
+        revision,
+        time: Some(format_time(time)),
+        first_revision: exported.revision,
+        bytes: exported.bytes,
+    })
+}
+
+/// Clients may have seen any revision in the store, and those that were not archived before the loss.
+fn bump_above_store(archive: &Archive, revision: i64) -> Result<u64> {
+    let highest = archive.highest_revision().map_err(|error| {
+        BadInput(format!(
+            "the highest revision in the store is unknown: {error}; make all of the store readable, or \
+             write bumpRevision"
+        ))
+    })?;
+    Ok(highest.max(revision).abs_diff(revision) + REVISION_BUMP)
 }
 
 pub(super) fn finish(output: OutputFile, origin: &str, revision: i64) -> Result<()> {

@@ -62,8 +62,8 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         let catalog =
             args.timelines.or_cluster_of(source.as_ref())?.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
-        let mut resolved = reader.resolve(args.at)?;
-        resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
+        args.timelines.check_latest(&reader, args.at)?;
+        let resolved = reader.resolve(args.at)?;
         print_warnings(bar, &resolved.warnings);
         print_reach(bar, &reader.catalog);
         let keys = reader.read_keys(&resolved, |it| args.keys.matches(&it.key))?;

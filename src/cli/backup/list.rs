@@ -1,6 +1,6 @@
 //! The command `quorate backup list`, which shows what can be restored.
 
-use quorate_backup::{Catalog, FullState, RestorableRange, Timeline, format_time};
+use quorate_backup::{Catalog, ClusterName, FullState, RestorableRange, Timeline, format_time};
 use serde::Serialize;
 
 use super::args::{StoreArgs, TimelineArgs};
@@ -26,6 +26,9 @@ pub(super) struct Args {
 struct Listing {
     #[serde(flatten)]
     timeline: Timeline,
+    /// `None` if the job has recorded none.
+    name: Option<String>,
+    namespace: Option<String>,
     bytes: u64,
     restorable: Vec<RestorableRange>,
     log_index: Option<u64>,
@@ -62,8 +65,11 @@ impl Listing {
     fn of(it: &Catalog) -> Listing {
         let fulls =
             it.fulls().into_iter().map(|full| ListedFull { extra: it.is_extra(&full), full });
+        let cluster_name = it.cluster_name();
         Listing {
             timeline: it.timeline,
+            name: cluster_name.map(|cluster| cluster.name.clone()),
+            namespace: cluster_name.and_then(|cluster| cluster.namespace.clone()),
             bytes: it.bytes(),
             restorable: it.ranges(),
             log_index: it.log_index(),
@@ -75,6 +81,10 @@ impl Listing {
     fn to_lines(&self) -> Vec<String> {
         let (Timeline { cluster, number }, size) = (self.timeline, human_bytes(self.bytes));
         let mut lines = vec![format!("Cluster {cluster}, timeline {number} ({size})")];
+        if let Some(name) = self.name.clone() {
+            let name = ClusterName { name, namespace: self.namespace.clone() };
+            lines.push(format!("  name        {}", name.to_string().escape_debug()));
+        }
         lines.extend(
             self.restorable.iter().map(|it| format!("  restorable  {}", describe_range(it))),
         );

@@ -1,6 +1,7 @@
 //! The command `quorate backup`, which takes, checks and reads continuous backups.
 
 mod args;
+mod check_bootstrap;
 mod export;
 mod find;
 mod get;
@@ -59,6 +60,8 @@ enum Command {
     Get(get::Args),
     Undelete(undelete::Args),
     Export(export::Args),
+    #[command(hide = true)]
+    CheckBootstrap(check_bootstrap::Args),
     /// Runs another command so that it is stopped when its parent ends.
     #[command(hide = true)]
     Child {
@@ -82,7 +85,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         | Command::Get(get::Args { store, .. })
         | Command::Undelete(undelete::Args { store, .. })
         | Command::Export(export::Args { store, .. }) => Some(store),
-        Command::Child { .. } | Command::Relay { .. } => None,
+        Command::CheckBootstrap(_) | Command::Child { .. } | Command::Relay { .. } => None,
     };
     if let Some(home) = store.map(args::StoreArgs::home_with_store).transpose()?.flatten() {
         let writes_to_home = matches!(
@@ -103,6 +106,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         Command::Get(args) => get::run(args),
         Command::Undelete(args) => undelete::run(args),
         Command::Export(args) => export::run(args),
+        Command::CheckBootstrap(args) => check_bootstrap::run(args),
         Command::Child { parent, arguments } => run_as_child(parent, &arguments),
         Command::Relay { arguments } => relay::send(&arguments),
     })

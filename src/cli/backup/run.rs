@@ -4,8 +4,11 @@ use std::os::unix::process::CommandExt as _;
 use std::sync::Arc;
 
 use clap::value_parser;
-use quorate_backup::{Job, JobOptions, Retention, Schedule, Timeline, block_on, serve_pages};
+use quorate_backup::{
+    ClusterName, Job, JobOptions, Retention, Schedule, Timeline, block_on, serve_pages,
+};
 use quorate_cluster::Timestamp;
+use quorate_cluster::render::backup::CLUSTER_NAME_VARIABLE;
 use quorate_cluster::spec::BackupSpec;
 use quorate_engine::platform::sockets;
 use quorate_io::StopSignals;
@@ -32,6 +35,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
   quorate backup run --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379 \\
     --store s3://backups/etcd --store-credentials s3.env --identity-file backup.key")]
 pub(super) struct Args {
+    /// The name to record in the backups, by which a cluster of that name finds them before its bootstrap
+    #[arg(long, value_name = "[NAMESPACE/]NAME", env = CLUSTER_NAME_VARIABLE)]
+    cluster_name: Option<ClusterName>,
     /// When to take full backups, as in cron and in UTC, or such as "@every 6h"
     #[arg(long, value_name = "CRON", default_value = BackupSpec::DEFAULT_FULL_SCHEDULE)]
     #[arg(value_parser = parse_schedule)]
@@ -85,7 +91,7 @@ fn parse_schedule(text: &str) -> Result<Schedule, String> {
     Schedule::parse(text, Clock.now()).map_err(|why| format!("{} ({why})", Schedule::HINT))
 }
 
-fn parse_timeline(text: &str) -> Result<Timeline, &'static str> {
+pub(super) fn parse_timeline(text: &str) -> Result<Timeline, &'static str> {
     Timeline::parse(text)
         .ok_or("write a cluster ID, a slash and a number, as `quorate backup list` shows them")
 }
@@ -95,6 +101,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
     let mut signals = StopSignals::new()?;
     let (archive, scratch) = args.store.open(&args.recipient)?;
     let options = JobOptions {
+        cluster_name: args.cluster_name,
         full_schedule: args.full_schedule,
         changes_seconds: args.changes_seconds,
         retention: Retention { days: args.keep_days, fulls: args.keep_fulls },

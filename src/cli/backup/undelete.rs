@@ -85,8 +85,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         print_warnings(bar, warning);
         let progress = &|it: String| bar.set_message(it);
         let mut reader = Reader { archive: &archive, catalog, progress };
-        let outdated = timelines.outdated_warning(&reader, args.at.unwrap_or(Point::Latest))?;
-        print_warnings(bar, outdated);
+        timelines.check_latest(&reader, args.at.unwrap_or(Point::Latest))?;
         // What `latest` stands for is read first, because the job may store the deletion meanwhile.
         let at = args.at.map(|it| match it {
             Point::Latest => Point::Revision(reader.catalog.last_revision()),

@@ -148,6 +148,7 @@ impl Agent {
             nodes: BTreeMap::from([(place.node.clone(), place.peer_url.clone())]),
             started: BTreeSet::from([place.node.clone()]),
             cluster: Some(cluster),
+            restore: None,
         };
         Ok(RecoveredCluster {
             founding,

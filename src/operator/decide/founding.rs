@@ -256,6 +256,7 @@ pub(crate) fn founding_and_places_on_volumes(
                 .unwrap_or_default(),
             started: BTreeSet::new(),
             cluster: None,
+            restore: None,
         });
         founding.started.insert(node);
         founding.cluster = founding.cluster.or(owner.map(|it| it.cluster));
@@ -387,6 +388,7 @@ mod tests {
             nodes: nodes.clone().into(),
             started: BTreeSet::new(),
             cluster,
+            restore: None,
         };
         let bound = || claim(&json!("pv-1"), "Bound");
         let with = |name| {

@@ -11,6 +11,7 @@ pub(crate) mod places;
 pub(crate) mod pods;
 pub(crate) mod quota;
 pub(crate) mod recovery;
+pub(crate) mod restore;
 pub(crate) mod rollout;
 pub(crate) mod steps;
 #[cfg(test)]

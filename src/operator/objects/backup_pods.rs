@@ -1,9 +1,11 @@
-//! The pod of the backup job, and the init container that makes the snapshot for a restore. Only
-//! these have the store's credentials and keys. Pure: nothing is read or written here.
+//! The pod of the backup job, the one that reads the store before a bootstrap, and the init container
+//! that makes the snapshot for a restore. Only these have the store's credentials and keys. Pure: nothing is read or written here.
 
 use k8s_openapi::api::core::v1::Pod;
+use quorate_cluster::backup_job::ClusterName;
 use quorate_cluster::render::backup::{
-    CREDENTIALS_DIR, CommandLine, IDENTITY_DIR, STORE_CA_DIR, STORE_VOLUME_DIR,
+    CREDENTIALS_DIR, CommandLine, IDENTITY_DIR, RESTORE_STATUS_VARIABLE, STORE_CA_DIR,
+    STORE_VOLUME_DIR,
 };
 use quorate_cluster::render::caller::{Caller, Naming};
 use quorate_cluster::spec::{BackupSpec, Engine, IdentitySource, StoreSpec};
@@ -12,7 +14,9 @@ use quorate_plan::recovery::SnapshotOrigin;
 use serde_json::{Value, json};
 
 use super::build::{BuildError, ObjectBuilder, hex_digest, to_object};
-use super::naming::{BACKUP_LABEL, CLUSTER_LABEL, DIGEST_ANNOTATION, STATE_PORT, secret_name};
+use super::naming::{
+    BACKUP_LABEL, BOOTSTRAP_CHECK_LABEL, CLUSTER_LABEL, DIGEST_ANNOTATION, STATE_PORT, secret_name,
+};
 use super::template::{container_security_context, push};
 
 /// On the pod of the job: the client URLs of the members. The job reads them from a file, which
@@ -30,6 +34,13 @@ const FORMER_HOME: &str = "/var/lib/quorate-former";
 /// After how long the job leaves a machine that does not answer. Nothing is archived meanwhile, so
 /// Kubernetes' default of five minutes is too long.
 const LOST_MACHINE_SECONDS: u64 = 20;
+
+/// What a pod does with the store of `spec.backup`.
+#[derive(Clone, Copy)]
+enum StoreWork {
+    Job,
+    Check,
+}
 
 /// Volumes of a pod, and where one of its containers has them.
 #[derive(Default)]
@@ -79,14 +90,16 @@ fn service_account_of(store: &StoreSpec) -> Option<&String> {
     store.bucket()?.2.service_account_name.as_ref()
 }
 
-/// Has the init container of a restore, if the pod spec has one, name fields in its messages. The
-/// digest leaves this out, so that a new operator does not restart a member in the midst of a restore.
+/// Has the init container of a restore, if the pod spec has one, name fields in its messages and
+/// report its result. The digest leaves this out, so that a new operator does not restart a member in the midst of a restore.
 pub(super) fn with_restore_caller(mut spec: Value) -> Value {
     let containers = spec.get_mut("initContainers").and_then(Value::as_array_mut);
     for container in containers.into_iter().flatten().filter(|it| it["name"] == RESTORE_CONTAINER) {
         let subcommand = container["args"][1].as_str().unwrap_or_default();
         let (name, value) = Caller::new(subcommand, Naming::Kubernetes).to_variable();
         push(&mut container["env"], json!({"name": name, "value": value}));
+        let status_file = json!({"name": RESTORE_STATUS_VARIABLE, "value": "/dev/termination-log"});
+        push(&mut container["env"], status_file);
     }
     spec
 }
@@ -121,7 +134,6 @@ impl ObjectBuilder<'_> {
         uses_tls: bool,
         endpoints: &str,
     ) -> Result<Pod, BuildError> {
-        let template = self.spec().pod_template.clone().unwrap_or_default();
         let mut mounts = Mounts::with_scratch();
         mounts.add_store(&backup.store, backup.identity());
         let field = json!({"fieldPath": format!("metadata.annotations['{ENDPOINTS_ANNOTATION}']")});
@@ -134,20 +146,67 @@ impl ObjectBuilder<'_> {
         let requested_at =
             self.object.status.as_ref().and_then(|it| it.rollout.as_ref()?.full_requested_at);
         let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
-            .with_full_after(requested_at);
+            .with_full_after(requested_at)
+            .with_cluster_name(&self.name_in_backups());
         line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
-        let credentials_secret =
-            backup.store.bucket().and_then(|it| it.2.credentials_secret.clone());
-        let caller = Caller { credentials_secret, ..line.caller(Naming::Kubernetes) };
-        line.env.extend([caller.to_variable()]);
-        let mut container = self.command_container(BACKUP_CONTAINER, &line, &mounts);
-        container["resources"] =
-            json!(backup.resources.as_ref().or(self.spec().resources.as_ref()));
+        let mut container = self.store_container(backup, line, &mounts);
         container["ports"] = json!([{"name": "state", "containerPort": STATE_PORT}]);
         container["livenessProbe"] = json!({
             "httpGet": {"path": "/livez", "port": "state"},
             "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6,
         });
+
+        let mut pod = self.store_pod(backup, &container, &mounts, StoreWork::Job);
+        pod["metadata"]["annotations"][ENDPOINTS_ANNOTATION] = json!(endpoints);
+        to_object("Pod", pod)
+    }
+
+    /// The pod that has to succeed before the cluster is bootstrapped; `None` if it needs none.
+    pub(crate) fn bootstrap_check_pod(&self) -> Result<Option<Pod>, BuildError> {
+        let line = CommandLine::check_bootstrap(self.spec(), &self.name_in_backups());
+        let Some((backup, line)) = self.spec().backup.as_ref().zip(line) else { return Ok(None) };
+
+        let mut mounts = Mounts::with_scratch();
+        mounts.add_store(&backup.store, IdentitySource { secret: None, file: None });
+        let container = self.store_container(backup, line, &mounts);
+        to_object("Pod", self.store_pod(backup, &container, &mounts, StoreWork::Check)).map(Some)
+    }
+
+    fn name_in_backups(&self) -> ClusterName {
+        let namespace = Some(self.names.namespace.clone());
+        ClusterName { name: self.names.cluster.clone(), namespace }
+    }
+
+    fn store_container(
+        &self,
+        backup: &BackupSpec,
+        mut line: CommandLine,
+        mounts: &Mounts,
+    ) -> Value {
+        let credentials_secret =
+            backup.store.bucket().and_then(|(_, _, bucket)| bucket.credentials_secret.clone());
+        let caller = Caller { credentials_secret, ..line.caller(Naming::Kubernetes) };
+        line.env.extend([caller.to_variable()]);
+
+        let mut container = self.command_container(BACKUP_CONTAINER, &line, mounts);
+        container["resources"] =
+            json!(backup.resources.as_ref().or(self.spec().resources.as_ref()));
+        container
+    }
+
+    /// A pod that can reach the store of `spec.backup`.
+    fn store_pod(
+        &self,
+        backup: &BackupSpec,
+        container: &Value,
+        mounts: &Mounts,
+        work: StoreWork,
+    ) -> Value {
+        let (restart_policy, label, name) = match work {
+            StoreWork::Job => ("Always", BACKUP_LABEL, "backup"),
+            StoreWork::Check => ("Never", BOOTSTRAP_CHECK_LABEL, "check"),
+        };
+        let template = self.spec().pod_template.clone().unwrap_or_default();
         let mut tolerations = json!(template.tolerations);
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
             let toleration = json!({
@@ -158,7 +217,7 @@ impl ObjectBuilder<'_> {
         }
         let account = service_account_of(&backup.store).cloned();
         let spec = json!({
-            "restartPolicy": "Always",
+            "restartPolicy": restart_policy,
             "serviceAccountName": account.unwrap_or_else(|| self.service_account_name()),
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
@@ -180,16 +239,12 @@ impl ObjectBuilder<'_> {
         }
         metadata["name"] = Value::Null;
         // A pod on a lost machine keeps its name, so each one gets another.
-        metadata["generateName"] = json!(format!("{}-backup-", self.names.cluster));
+        metadata["generateName"] = json!(format!("{}-{name}-", self.names.cluster));
         metadata["labels"][CLUSTER_LABEL] = Value::Null;
-        metadata["labels"][BACKUP_LABEL] = json!(self.names.cluster);
+        metadata["labels"][label] = json!(self.names.cluster);
         metadata["labels"]["app.kubernetes.io/name"] = json!("quorate-backup");
         metadata["annotations"][DIGEST_ANNOTATION] = json!(hex_digest(&json!([metadata, spec])));
-        metadata["annotations"][ENDPOINTS_ANNOTATION] = json!(endpoints);
-        to_object(
-            "Pod",
-            json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}),
-        )
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
     }
 
     /// How the snapshot is made with which a pod has to start; `None` unless the cluster is being

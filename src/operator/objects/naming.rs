@@ -16,6 +16,8 @@ use crate::operator::status::NodePlace;
 pub const CLUSTER_LABEL: &str = "quorate.dev/cluster";
 /// On the pod of a backup job, in the place of [`CLUSTER_LABEL`]: the name of its cluster.
 pub(crate) const BACKUP_LABEL: &str = "quorate.dev/backup";
+/// On the pod that reads the store before a bootstrap: the name of its cluster.
+pub(crate) const BOOTSTRAP_CHECK_LABEL: &str = "quorate.dev/bootstrap-check";
 /// On a trial pod, and on a volume claim that was made for one: the name of its cluster.
 pub(crate) const TRIAL_LABEL: &str = "quorate.dev/trial";
 /// On every object: [`MANAGER`].

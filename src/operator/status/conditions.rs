@@ -11,12 +11,11 @@ use quorate_plan::report::{NodeHealth, ProblemKind as Kind, ProblemView, Report}
 use super::{Blocked, ClusterStatus, Phase, to_kubernetes_time};
 
 /// The problems that make a cluster `Degraded` without blocking it, the most important one first.
-const DEGRADING: [Kind; 10] = [
+const DEGRADING: [Kind; 9] = [
     Kind::TwoBudgets,
     Kind::TwoOperators,
     Kind::Refused,
     Kind::Failing,
-    Kind::FoundedEmpty,
     Kind::Certificates,
     Kind::OtherVersion,
     Kind::OnlyCopy,
@@ -47,7 +46,7 @@ fn blocking_rank(problem: &ProblemView, is_done: bool) -> Option<u8> {
         kind if kind.is_obstacle() => 1,
         Kind::SpecRefused => 2,
         Kind::NameTaken => 3,
-        Kind::CertificatesUnusable => 4,
+        Kind::CertificatesUnusable | Kind::FormerBackups | Kind::BackupStoreUnread => 4,
         _ if is_alarm(problem) && is_done => 5,
         Kind::AuthNotApplied => 6,
         Kind::Standby | Kind::HandedOver if is_done => 7,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff;
 use quorate_cluster::auth::AuthStatus;
-use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::backup::{BackupStatus, RestoreStatus};
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::tls::TlsStatus;
@@ -105,6 +105,9 @@ pub struct ClusterStatus {
     /// The state of the backups; absent without `spec.backup`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// What the cluster has got from `spec.restore`; absent if it was not restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Box<RestoreStatus>>,
     /// The state of a standby or of a hand-over; absent if the cluster has been neither.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<MoveStatus>,
@@ -528,6 +531,7 @@ mod tests {
             nodes: BTreeMap::new(),
             started: BTreeSet::new(),
             cluster: None,
+            restore: None,
         };
         let mut status =
             ClusterStatus { founding: Some(founding.clone()), ..ClusterStatus::default() };

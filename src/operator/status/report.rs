@@ -108,6 +108,7 @@ fn observed_status(
     status.store = fullest.map(|it| store_size(*it, status.store)).or(status.store);
     ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
         report.services.clone();
+    status.restore = status.founding.as_ref().and_then(|founding| founding.restore.clone());
     status.remains.clone_from(&memory.outage.remains);
     status.superseded = report.is_superseded.or(status.superseded).filter(|it| *it);
     let both_moves = report.moves.as_ref().zip(status.standby.as_ref());

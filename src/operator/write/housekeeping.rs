@@ -29,6 +29,7 @@ use crate::operator::decide::TurnPlan;
 use crate::operator::decide::budget::should_label_voter;
 use crate::operator::decide::chores;
 use crate::operator::decide::claims::deleted_volumes;
+use crate::operator::decide::restore::record_restore_status;
 use crate::operator::error::PodsError;
 use crate::operator::memory::{ApiCache, Memory};
 use crate::operator::objects::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
@@ -91,6 +92,7 @@ async fn update_record(
     let TurnPlan { seen, raw, .. } = plan;
     let mut status = cluster.status().clone();
     let mut record = status.record();
+    record_restore_status(cluster, &mut record, raw);
     membership::record_cluster_id(&mut record, seen.members.known());
     memory.times.history.record_times.drop_expired(&mut record, seen.now);
     status.set_record(record);

@@ -4,6 +4,7 @@
 pub(crate) mod act;
 mod api;
 pub(crate) mod backup;
+mod bootstrap_check;
 pub(crate) mod budget;
 mod chore;
 pub(crate) mod deletion;

@@ -13,6 +13,7 @@ use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::Writer;
+use super::bootstrap_check::check_bootstrap;
 use super::status::record_intent;
 use super::volumes::create_volume;
 use crate::operator::cluster::Cluster;
@@ -51,6 +52,11 @@ pub(crate) async fn found_cluster(
         (None, _) => {
             if let Some(why) = reason_against_founding(cluster, reader).await? {
                 return Ok(not_now(why));
+            }
+            let check =
+                check_bootstrap(cluster, &mut memory.failures, reader, writer, plan.raw.now);
+            if let Some(refusal) = Box::pin(check).await? {
+                return Ok(refusal);
             }
             Founding::new(wanted.defaults.founding_id(random()?), wanted)
         }

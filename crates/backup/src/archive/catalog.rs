@@ -4,7 +4,7 @@ use quorate_cluster::Timestamp;
 
 use super::head::Head;
 use super::object::{Content, Object};
-use crate::{FullState, RestorableRange, Timeline};
+use crate::{ClusterName, FullState, RestorableRange, Timeline};
 
 const MILLIS_PER_DAY: u64 = 86_400_000;
 
@@ -33,6 +33,11 @@ pub struct Catalog {
 impl Catalog {
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.fulls.iter().chain(&self.segments).chain(self.damaged.iter().map(|it| &it.0))
+    }
+
+    /// The name of the cluster, if the job has recorded one.
+    pub fn cluster_name(&self) -> Option<&ClusterName> {
+        self.head.as_ref()?.cluster_name.as_ref()
     }
 
     /// The fulls that are not known to be damaged, the oldest first.

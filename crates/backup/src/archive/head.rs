@@ -7,12 +7,15 @@ use quorate_cluster::Timestamp;
 use quorate_cluster::time::FutureTimes;
 use serde::{Deserialize, Serialize};
 
-use crate::{DrillReport, FullState, Gap};
+use crate::{ClusterName, DrillReport, FullState, Gap};
 
 /// The content of `head.json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Head {
+    /// `None` if the job was given no name, or a release before 0.5 has written the head.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<ClusterName>,
     pub position: Position,
     /// The highest revision of any object.
     pub archived_revision: i64,
@@ -110,4 +113,31 @@ pub(crate) struct Position {
     /// The size of all changes so far, before compression.
     #[serde(default)]
     pub changed_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_name_is_all_that_a_head_of_0_4_lacks() {
+        let mut stored = json!({
+            "position": {
+                "revision": 7, "completeUntil": 1000, "raftIndex": 12, "auth": [false, 1],
+                "digests": {"7": 9}, "changedBytes": 80,
+            },
+            "archivedRevision": 7, "lastFull": {"revision": 1, "time": 900, "bytes": 500},
+            "lastFullSettings": [[false, 1], 0], "lastDrill": null, "uncomparedSince": null,
+            "drilledFull": null, "lastGap": null, "lastGapEnd": 0,
+            "historyStart": {"timeline": 1, "time": 800},
+        });
+        let mut head: Head = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(head.cluster_name, None);
+
+        head.cluster_name = "shop/orders".parse().ok();
+        stored["clusterName"] = json!({"name": "orders", "namespace": "shop"});
+        assert_eq!(json!(head), stored);
+    }
 }

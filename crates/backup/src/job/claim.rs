@@ -112,19 +112,33 @@ impl Claim {
     /// Whether a job still backs up this cluster, as far as the clocks agree. A claim whose time lies
     /// in the future is watched until it is renewed, or for as long as it is valid.
     pub(super) fn is_held(archive: &Archive, cluster: ClusterId) -> Result<bool> {
-        let number = last_number(archive, cluster)?;
-        let last = Claim { cluster, number, id: String::new(), valid_seconds: 0 };
-        let Some(claim) = last.read(archive, number)? else { return Ok(false) };
-        if !claim.renewed_at.is_in_future(Clock.now()) {
-            return Ok(Clock.now().since(claim.renewed_at) / 1000 < claim.valid_seconds);
+        match Claim::read_last(archive, cluster)? {
+            Some(claim) if claim.renewed_at.is_in_future(Clock.now()) => {
+                Claim::is_renewed(archive, cluster)
+            }
+            Some(claim) => Ok(Clock.now().since(claim.renewed_at) / 1000 < claim.valid_seconds),
+            None => Ok(false),
         }
-        for _ in 0..claim.valid_seconds.min(MAX_WATCHED_SECONDS) {
+    }
+
+    /// Watches the last claim on a cluster's place until it is renewed or has expired.
+    pub(super) fn is_renewed(archive: &Archive, cluster: ClusterId) -> Result<bool> {
+        let Some(claim) = Claim::read_last(archive, cluster)? else { return Ok(false) };
+        let age_seconds = Clock.now().since(claim.renewed_at) / 1000;
+
+        for _ in age_seconds..claim.valid_seconds.min(MAX_WATCHED_SECONDS) {
             std::thread::sleep(Duration::from_secs(1));
-            if let Some(current) = last.read(archive, number)?.filter(|it| *it != claim) {
+            if let Some(current) = Claim::read_last(archive, cluster)?.filter(|last| *last != claim)
+            {
                 return Ok(current.valid_seconds > 0);
             }
         }
         Ok(false)
+    }
+
+    fn read_last(archive: &Archive, cluster: ClusterId) -> Result<Option<StoredClaim>> {
+        let number = last_number(archive, cluster)?;
+        Claim { cluster, number, id: String::new(), valid_seconds: 0 }.read(archive, number)
     }
 
     pub(super) fn renew(&self, archive: &Archive) -> Result<()> {

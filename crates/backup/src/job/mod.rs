@@ -12,7 +12,6 @@ mod attempts;
 mod claim;
 mod collector;
 mod connection;
-mod former;
 mod listing_check;
 mod retention;
 mod scheduled;
@@ -35,7 +34,7 @@ use self::session::Session;
 pub use self::state::serve_pages;
 use super::{Archive, BackupError, Result, Retention, Schedule, Source, block_on};
 use crate::setting::{IDENTITY, RECIPIENT};
-use crate::{DrillReport, JobState, Timeline, format_time};
+use crate::{ClusterName, DrillReport, JobState, Timeline, format_time};
 
 /// How often a waiting thread looks for work.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -50,6 +49,8 @@ const LAG_TOLERANCE_SECONDS: u64 = 5;
 /// What the job does and when.
 #[derive(Clone, Debug)]
 pub struct JobOptions {
+    /// The name that the backups record. Without one, a timeline keeps the name that it has.
+    pub cluster_name: Option<ClusterName>,
     /// When fulls are taken.
     pub full_schedule: Schedule,
     /// The most seconds of writes that may be lost. With 0, only fulls are stored.
@@ -114,6 +115,12 @@ impl Activity {
 /// Whether a job backs up this cluster to this archive.
 pub(crate) fn is_running(archive: &Archive, cluster: ClusterId) -> Result<bool> {
     claim::Claim::is_held(archive, cluster)
+}
+
+/// As [`is_running`], but a job that was killed a moment ago does not count. This can take as long as
+/// a claim is valid.
+pub(crate) fn is_seen_running(archive: &Archive, cluster: ClusterId) -> Result<bool> {
+    claim::Claim::is_renewed(archive, cluster)
 }
 
 /// A backup job.

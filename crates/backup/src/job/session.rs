@@ -13,7 +13,7 @@ use super::claim::Claim;
 use super::collector::Collector;
 use super::connection::{Connection, Divergence, Interruption};
 use super::uploader::Batch;
-use super::{Job, former, scheduled, start, uploader};
+use super::{Job, scheduled, start, uploader};
 use crate::archive::{Head, HistoryStart, Object, Position};
 use crate::setting::STORE;
 use crate::{BackupError, Catalog, Gap, Result, Timeline, block_on};
@@ -23,8 +23,6 @@ pub(super) struct Session {
     pub(super) job: Arc<Job>,
     pub(super) claim: Claim,
     pub(super) timeline: Timeline,
-    /// Whether the cluster is or was a standby, and so has not begun empty.
-    pub(super) has_source: bool,
     pub(super) head: Mutex<Head>,
     /// All changes after this revision are stored, up to the position in the head.
     pub(super) unbroken_from: Mutex<i64>,
@@ -55,7 +53,6 @@ impl Session {
             .renew_during(job, || choose_timeline(job, cluster, ended))
             .inspect_err(|_| drop(claim.release(&job.archive)))?;
         let session = Session {
-            has_source: connection.has_source,
             job: Arc::clone(job),
             claim,
             timeline,
@@ -76,7 +73,6 @@ impl Session {
     /// the reason in the last case.
     pub(super) fn run(self: Arc<Self>, connection: Connection) -> Result<Option<Divergence>> {
         self.job.reset_state();
-        former::watch(&self);
         self.publish_state();
         let uploader = self.spawn(uploader::run);
         // These two are not waited for. They store nothing new once the session is over.
@@ -184,6 +180,7 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&Divergence>) ->
         Err(Interruption::Failed(error)) => return Err(error),
         Err(Interruption::Diverged(it)) => return Err(BackupError::Cluster(it.reason)),
     };
+    head.cluster_name.clone_from(&job.options.cluster_name);
     job.archive.write_head(timeline, &head)?;
     tracing::info!(%cluster, revision, "began timeline {}", timeline.number);
     Ok((timeline, head, revision, connection))
@@ -209,6 +206,7 @@ pub(super) fn resume(job: &Job, catalog: &Catalog) -> Result<Choice, Interruptio
     if job.source.best_member()?.1.revision < catalog.last_revision() {
         return Err(Interruption::other_history("its revision went back"));
     }
+    head.cluster_name = job.options.cluster_name.clone().or(head.cluster_name);
     head.last_full = catalog.fulls.last().map(Object::as_full);
     let revision = head.position.revision;
     // Every new founding looks like the continuation of a timeline that has never had a key.

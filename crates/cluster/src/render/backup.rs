@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::caller::{Caller, Naming};
 use crate::Timestamp;
+use crate::backup_job::ClusterName;
 use crate::spec::{BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec};
 use crate::tls::CA_FILE;
 
@@ -22,6 +23,14 @@ pub const IDENTITY_DIR: &str = "/etc/quorate/identity";
 /// Has `backup export` and `snapshot extract` write a file that only the embedded engine restores. It is
 /// no flag, because the image of a former release would refuse that.
 pub const PACKED_VARIABLE: &str = "QUORATE_PACKED_SNAPSHOT";
+
+/// Has the name that a job records in its backups. It is no flag, for the same reason.
+pub const CLUSTER_NAME_VARIABLE: &str = "QUORATE_BACKUP_CLUSTER_NAME";
+/// Names a file to which `backup export` writes what it has exported, as JSON.
+pub const RESTORE_STATUS_VARIABLE: &str = "QUORATE_RESTORE_STATUS_FILE";
+/// The exit code with which [`CommandLine::check_bootstrap`] objects. Any other failure means that the
+/// store could not be read.
+pub const EXIT_FORMER_BACKUPS: u8 = 3;
 
 /// A command of `quorate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,17 +96,48 @@ impl CommandLine {
         self
     }
 
+    /// The same job or check, for the cluster of this name.
+    #[must_use]
+    pub fn with_cluster_name(mut self, name: &ClusterName) -> CommandLine {
+        self.env.insert(CLUSTER_NAME_VARIABLE, name.to_string());
+        self
+    }
+
+    /// The command that has to succeed before a cluster is bootstrapped (safety 45); `None` if the spec
+    /// has no backups. A standby needs none either, because it copies a cluster that runs.
+    pub fn check_bootstrap(spec: &ClusterSpec, name: &ClusterName) -> Option<CommandLine> {
+        let backup = spec.backup.as_ref().filter(|backup| backup.is_enabled())?;
+        if spec.standby.is_some() {
+            return None;
+        }
+
+        let mut check = CommandLine::new(&["backup", "check-bootstrap"]).with_cluster_name(name);
+        check.add_store(&backup.store, IdentitySource { secret: None, file: None });
+        check.add_flag("acknowledge-former", backup.acknowledge_former.as_ref());
+
+        // Another store may hold a copy of these backups, but what is left to be chosen there could be
+        // something else here.
+        let names_timeline_here = |restore: &&RestoreSpec| {
+            let from = &restore.from;
+            let is_exact = from.cluster.is_some() && from.timeline.is_some();
+            from.snapshot.is_none() && (is_exact || from.store.is_same_place(&backup.store))
+        };
+        if let Some(restore) = spec.restore.as_ref().filter(names_timeline_here) {
+            check.args.push("--restores".to_owned());
+            check.add_point(restore);
+        }
+        Some(check)
+    }
+
     /// Writes the snapshot file for a restore into a cluster with this spec.
     pub fn export(restore: &RestoreSpec, spec: &ClusterSpec, file: &str) -> CommandLine {
-        let RestoreSpec { from, at, bump_revision } = restore;
+        let RestoreSpec { from, bump_revision, .. } = restore;
         let mut export = CommandLine::new(&["backup", "export", file]);
         export.add_store(&from.store, from.identity());
         export.add_flag("snapshot", from.snapshot.as_ref());
-        export.add_flag("cluster-id", from.cluster.as_ref());
-        export.add_flag("timeline", from.timeline);
-        export.add_flag("at", at.as_ref().and_then(|it| it.time.as_ref()));
-        export.add_flag("at", at.as_ref().and_then(|it| it.revision));
+        export.add_point(restore);
         export.add_flag("bump-revision", *bump_revision);
+        export.args.extend(bump_revision.is_none().then(|| "--above-store".to_owned()));
         let quota = spec.options.as_ref().and_then(|it| it.quota_backend_bytes);
         let quota = quota.filter(|it| *it > 0).unwrap_or(quorate_types::DEFAULT_QUOTA_BYTES);
         export.add_flag("quota-backend-bytes", Some(quota));
@@ -126,6 +166,13 @@ impl CommandLine {
         self
     }
 
+    fn add_point(&mut self, RestoreSpec { from, at, .. }: &RestoreSpec) {
+        self.add_flag("cluster-id", from.cluster.as_ref());
+        self.add_flag("timeline", from.timeline);
+        self.add_flag("at", at.as_ref().and_then(|point| point.time.as_ref()));
+        self.add_flag("at", at.as_ref().and_then(|point| point.revision));
+    }
+
     fn add_store(&mut self, store: &StoreSpec, identity: IdentitySource<'_>) {
         let path = |has_secret: bool, dir: &str, file: Option<&str>| {
             has_secret.then_some(dir).or(file).map(str::to_owned)
@@ -150,5 +197,42 @@ impl CommandLine {
             path(it.ca_secret.is_some(), &mounted, it.ca_file.as_deref()),
         );
         set("QUORATE_BACKUP_CLOUD_IDENTITY", it.cloud_identity.map(|it| it.to_string()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(fields: &str) -> Option<String> {
+        let spec = serde_yaml::from_str(&format!("{{{fields}}}")).unwrap();
+        let check = CommandLine::check_bootstrap(&spec, &ClusterName::without_namespace("db"))?;
+        Some(check.args[2..].join(" "))
+    }
+
+    #[test]
+    fn a_restore_counts_for_the_check_only_if_it_names_a_timeline_of_that_store() {
+        let backup = "backup: {store: {s3: {bucket: b, prefix: etcd/, credentialsFile: /write}}}";
+        for (from, expected) in [
+            ("store: {s3: {bucket: b, prefix: etcd, credentialsFile: /read}}", "--restores"),
+            ("store: {s3: {bucket: b, prefix: etcd}}, snapshot: etcd.db", ""),
+            ("store: {s3: {bucket: b}}", ""),
+            ("store: {gcs: {bucket: b, prefix: etcd}}", ""),
+            ("store: {path: /copy}, cluster: a", ""),
+            (
+                "store: {path: /copy}, cluster: a, timeline: 2",
+                "--restores --cluster-id=a --timeline=2",
+            ),
+        ] {
+            let args = check(&format!("{backup}, restore: {{from: {{{from}}}}}"));
+            assert_eq!(args.as_deref(), Some(expected), "{from}");
+        }
+    }
+
+    #[test]
+    fn a_standby_and_a_cluster_without_backups_are_not_checked() {
+        assert_eq!(check(""), None);
+        assert_eq!(check("backup: {enabled: false, store: {path: /b}}"), None);
+        assert_eq!(check("backup: {store: {path: /b}}, standby: {endpoints: [old]}"), None);
     }
 }

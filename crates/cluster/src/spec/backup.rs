@@ -65,8 +65,8 @@ pub struct BackupSpec {
     /// `spec.resources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
-    /// Confirms that the cluster is meant to begin without these former backups in its store. Write
-    /// `CLUSTER-ID/TIMELINE`, as the status says. They are kept. Default: they are reported.
+    /// Confirms that the cluster is meant to begin without its newest backups in the store. Write
+    /// `CLUSTER-ID/TIMELINE`, as the status says. They are kept. Default: they hold up the bootstrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 27), regex(pattern = "^[0-9a-fA-F]{1,16}/[0-9]{1,9}$"))]
     pub acknowledge_former: Option<String>,
@@ -126,8 +126,9 @@ pub struct RestoreSpec {
     /// The state to restore. Default: the last archived revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<RestorePointSpec>,
-    /// How much is added to the revision, with all earlier ones marked as compacted. Write
-    /// 1000000000 if clients of the former cluster watch or cache keys. Default: 0.
+    /// How much is added to the revision, with all earlier ones marked as compacted, so that watchers
+    /// list again. 0 keeps the revision and the history. Default: enough to begin a billion above every
+    /// revision in the store, or above that of a snapshot file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 9_007_199_254_740_991_u64))]
     pub bump_revision: Option<u64>,

@@ -86,6 +86,22 @@ pub struct BucketSpec {
 }
 
 impl StoreSpec {
+    /// Whether both name the same folder, whatever their credentials.
+    pub fn is_same_place(&self, other: &StoreSpec) -> bool {
+        let place_in_bucket = |store: &StoreSpec| {
+            let (_, scheme, bucket) = store.bucket()?;
+            let prefix = bucket.prefix.as_deref().unwrap_or_default().trim_matches('/');
+            let url = format!("{scheme}://{}/{prefix}", bucket.bucket);
+            Some((url, bucket.endpoint.clone(), bucket.account.clone()))
+        };
+        let directory =
+            |store: &StoreSpec| Some(store.path.as_ref()?.trim_end_matches('/').to_owned());
+
+        self.volume_claim == other.volume_claim
+            && directory(self) == directory(other)
+            && place_in_bucket(self) == place_in_bucket(other)
+    }
+
     /// The bucket with the name of its field and the scheme of its URL; `None` for a directory or
     /// a volume.
     pub fn bucket(&self) -> Option<(&'static str, &'static str, &BucketSpec)> {

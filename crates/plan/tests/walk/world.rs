@@ -545,6 +545,7 @@ impl World {
         let founding = self.latched.map(|latched| Founding {
             id: FoundingId(1),
             token: "w".to_owned(),
+            restore: None,
             nodes: nodes()
                 .filter(|(_, n)| n.founder)
                 .map(|(i, n)| (name(i), url(i, n.founded_at_new_url)))

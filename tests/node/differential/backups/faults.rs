@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use quorate_backup::{JobState, format_time};
 use quorate_client::{Client, ClientError};
+use quorate_cluster::Timestamp;
+use quorate_cluster::time::parse_time;
 use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -184,7 +186,8 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     }
     fs::remove_file(backups.path(&format!("store/{cluster}/4/head.json"))).unwrap();
     for command in ["get a", "export out.db"] {
-        backups.expect(command, 0, "end of timeline 1, and lacks the cluster's later writes");
+        backups.expect(command, 2, "timeline 4 has begun since, but has no backup yet");
+        backups.run(&format!("{command} --timeline=1"));
     }
 }
 
@@ -363,18 +366,22 @@ async fn a_snapshot_does_not_wait_for_its_whole_timeout_if_the_member_falls_sile
 }
 
 #[tokio::test]
-async fn a_time_right_after_the_job_has_ended_gets_a_warning() {
+async fn a_time_right_after_the_job_has_ended_is_refused_with_the_time_that_is_reached() {
     let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, QUIET);
     job.wait_for(1, put(&live, "a", "old").await);
     job.stop();
     let last = put(&live, "a", "new").await;
     let get = format!("get a --at={}", format_time(Clock.now()));
-    backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
+    let refusal = backups.expect(&get, 2, "with that time or the revision 2");
+    let reached = refusal.split_once("reach up to ").unwrap().1.split(',').next().unwrap();
+    backups.expect(&format!("get a --at={reached}"), 0, "a\nold\n");
+    let too_late = format_time(Timestamp(parse_time(reached).unwrap().0 + 1));
+    backups.expect(&format!("export out.db --at={too_late}"), 2, reached);
     // The next job fetches the change, but cannot tell when it was made.
     std::thread::sleep(Duration::from_secs(2));
     backups.start(&live, QUIET).wait_for(1, last);
-    backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
+    backups.expect(&get, 2, "do not show when later changes were made");
 }
 
 #[tokio::test]

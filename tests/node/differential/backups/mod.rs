@@ -45,7 +45,9 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     put(&live, "/app/a", "second").await;
     let before = put(&live, "/app/b", &b"\0\xff"[..]).await;
     job.wait_for(1, before);
-    let time = format_time(Clock.now());
+    let now = Clock.now();
+    job.wait_until(|state| state.restorable_until >= Some(now));
+    let time = format_time(now);
     etcdctl(&live, "del --prefix /app/");
     put(&live, "/app/a", "third").await;
     let last = put(&live, "/other", "").await;

@@ -150,6 +150,7 @@ impl Paper {
             started: nodes.keys().cloned().collect::<BTreeSet<_>>(),
             nodes,
             cluster: latched.then_some(CLUSTER),
+            restore: None,
         });
     }
 

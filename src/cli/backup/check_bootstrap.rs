@@ -1,0 +1,56 @@
+//! The hidden command `quorate backup check-bootstrap`, which a reconciler runs before it bootstraps a
+//! cluster with `spec.backup` (safety 45).
+
+use quorate_backup::{Archive, BackupError, Bootstrap, ClusterName, Point, Timeline};
+use quorate_cluster::render::backup::{CLUSTER_NAME_VARIABLE, EXIT_FORMER_BACKUPS};
+
+use super::args::{StoreArgs, TimelineArgs};
+use super::run::parse_timeline;
+use super::run_interruptibly;
+use crate::cli::prelude::*;
+
+/// Fails unless the store can be read, and has no data of the cluster that would be left behind.
+#[derive(clap::Args)]
+pub(super) struct Args {
+    #[arg(long, env = CLUSTER_NAME_VARIABLE)]
+    cluster_name: ClusterName,
+    #[arg(long, value_parser = parse_timeline)]
+    acknowledge_former: Option<Timeline>,
+    /// The cluster is restored from the timeline that `backup export` would choose with these options.
+    #[arg(long)]
+    restores: bool,
+    #[arg(long, default_value = "latest")]
+    at: String,
+    #[command(flatten)]
+    timelines: TimelineArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+pub(super) fn run(args: Args) -> Result<ExitCode> {
+    let (archive, _scratch) = args.store.open_without_keys()?;
+    let objection = run_interruptibly(move |_| {
+        let restored = restored_timeline(&args, &archive)?;
+        let bootstrap =
+            Bootstrap { name: args.cluster_name, restored, acknowledged: args.acknowledge_former };
+        Ok(archive.find_objection(&bootstrap)?)
+    })?;
+
+    match objection {
+        Some(objection) => bail!(Failure(EXIT_FORMER_BACKUPS, objection)),
+        None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Options that choose no single timeline name none here. The export says what is wrong with them.
+fn restored_timeline(args: &Args, archive: &Archive) -> Result<Option<Timeline>> {
+    if !args.restores {
+        return Ok(None);
+    }
+    let point = args.at.parse().unwrap_or(Point::Latest);
+    match args.timelines.catalog_at(archive, point) {
+        Ok(catalog) => Ok(Some(catalog.timeline)),
+        Err(error) if error.is::<BackupError>() => Err(error),
+        Err(_) => Ok(None),
+    }
+}
