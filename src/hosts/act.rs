@@ -159,6 +159,7 @@ impl Agent {
         let in_force = host.spec.as_ref().filter(|_| self.file_problem.is_none())?;
         let mut changed = host.file.proposed_after(in_force)?;
         changed.wanted.follow_defaults(self.observer.spec().wanted.defaults);
+        changed.wanted.follow_default_quota(&changed.given, self.observer.default_quota_bytes());
         Some(changed)
     }
 

@@ -123,6 +123,11 @@ impl HostObserver {
         }
     }
 
+    /// The quota that fits the data with which the cluster was restored.
+    pub(super) fn default_quota_bytes(&self) -> Option<u64> {
+        self.record.founding.as_ref()?.default_quota_bytes
+    }
+
     /// The sections that are in force although this host's file lacks them.
     pub(super) fn kept_sections(&self) -> Vec<&'static str> {
         if self.host.file.text == self.spec.text {
@@ -142,6 +147,8 @@ impl HostObserver {
     fn follow_progress(&mut self) {
         let defaults = self.defaults();
         self.spec.wanted.follow_defaults(defaults);
+        let default_quota = self.default_quota_bytes();
+        self.spec.wanted.follow_default_quota(&self.spec.given, default_quota);
         let Progress { stage, rollout, .. } = self.progress();
         self.spec.wanted.follow_standby_record(rollout.standby.as_ref());
         self.agents.requires_tls = stage.peer == TlsMode::Required;

@@ -125,6 +125,11 @@ impl LocalExecutor {
         file.record.founding = Some(self.with_restore_status(founding));
         self.home.write_record(&file)?;
         drop(locks);
+
+        if wanted.is_restored {
+            // The first node is started in the next turn, which knows the quota.
+            return Ok(Outcome::Done);
+        }
         self.start_founders(wanted, nodes, id).await
     }
 

@@ -138,6 +138,7 @@ pub(crate) fn resolve_spec(
             source: it.into(),
         })?;
     }
+    wanted.follow_default_quota(&spec.spec, recorded.and_then(RecordFile::default_quota_bytes));
     wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
     let mut record_file =
         recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));

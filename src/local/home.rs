@@ -119,6 +119,9 @@ pub struct RecoveryRecord {
     /// The founding of the former cluster, whose defaults the next one gets. 0.4 did not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_founding: Option<quorate_cluster::FoundingId>,
+    /// The default quota of the former cluster, if that was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_quota_bytes: Option<u64>,
 }
 
 impl RecordFile {

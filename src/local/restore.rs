@@ -23,7 +23,7 @@ use quorate_plan::report::shell_word;
 use quorate_reconcile::backup::error_in_output;
 use serde::{Deserialize, Serialize};
 
-use super::home::{ClusterHome, RecoveryRecord, io_error};
+use super::home::{ClusterHome, RecordFile, RecoveryRecord, io_error};
 use super::{Engine, LocalError, LocalExecutor};
 use quorate_reconcile::test_abort::abort_if_requested;
 
@@ -67,6 +67,15 @@ impl LocalRecoveryRequest {
     /// [`HomeError::Io`].
     pub fn write(&self, home: &ClusterHome) -> Result<(), HomeError> {
         write_json(home.dir(), REQUEST_FILE, self)
+    }
+}
+
+impl RecordFile {
+    /// The quota that fits the data with which the cluster, or one that it was recovered from, was restored.
+    pub(crate) fn default_quota_bytes(&self) -> Option<u64> {
+        let founding = self.record.founding.as_ref();
+        let own = founding.and_then(|founding| founding.default_quota_bytes);
+        own.or_else(|| self.recovery?.default_quota_bytes)
     }
 }
 
@@ -229,9 +238,11 @@ impl LocalExecutor {
     }
 
     /// Adds to a new founding what its snapshot has, if it is one for `spec.restore`.
-    pub(crate) fn with_restore_status(&self, founding: Founding) -> Founding {
-        let export = self.exported.as_ref().filter(|_| founding.is_restore());
-        Founding { restore: export.map(|export| Box::new(export.status.clone())), ..founding }
+    pub(crate) fn with_restore_status(&self, mut founding: Founding) -> Founding {
+        if let Some(export) = self.exported.as_ref().filter(|_| founding.is_restore()) {
+            founding.set_restore(export.status.clone());
+        }
+        founding
     }
 
     /// Deletes the snapshot of a cluster that is founded.
@@ -257,7 +268,17 @@ impl LocalExecutor {
             Engine::Upstream(path) => Some(path.to_string_lossy()),
         };
         let line = match origin {
-            SnapshotOrigin::Backup(restore) => CommandLine::export(restore, spec, SNAPSHOT_FILE),
+            SnapshotOrigin::Backup(restore) if naming == Naming::Recover => {
+                // The recovered cluster keeps the quota of the lost one.
+                let recorded = self.home.read_record()?.and_then(|file| file.default_quota_bytes());
+                let mut spec = spec.clone();
+                spec.options.get_or_insert_default().quota_backend_bytes =
+                    spec.quota_bytes().or(recorded);
+                CommandLine::export(restore, &spec, SNAPSHOT_FILE)
+            }
+            SnapshotOrigin::Backup(restore) => {
+                CommandLine::export(restore, spec, SNAPSHOT_FILE).for_new_cluster(spec)
+            }
             SnapshotOrigin::Data { location, bump_revision, salvage } => CommandLine::extract(
                 location,
                 etcd.as_deref(),
@@ -334,8 +355,13 @@ impl LocalExecutor {
         let mut file = self.read_record_file(wanted)?;
         let number = remains.earlier_recoveries + 1;
         let former_founding = file.record.founding.as_ref().map(|founding| founding.id);
-        file.recovery =
-            Some(RecoveryRecord { number, ended_cluster: Some(remains.cluster), former_founding });
+        let default_quota_bytes = file.default_quota_bytes();
+        file.recovery = Some(RecoveryRecord {
+            number,
+            ended_cluster: Some(remains.cluster),
+            former_founding,
+            default_quota_bytes,
+        });
         file.record = ClusterRecord::default();
         self.home.write_record(&file)?;
         abort_if_requested("recover", "decided");

@@ -101,6 +101,9 @@ impl Executor for LocalTurn<'_> {
             self.wanted.is_restored =
                 self.local.prepare_restore(self.spec, self.wanted, self.print).await?;
         }
+        if let Some(file) = self.local.home.read_record()? {
+            self.wanted.follow_default_quota(self.spec, file.default_quota_bytes());
+        }
         self.services.tls = self.local.prepare_tls(self.spec, self.wanted)?;
         if let Some(tls) = &self.services.tls {
             *self.wanted = self.local.home.wanted_in_stage(self.wanted, &tls.stage);

@@ -223,9 +223,12 @@ fn the_only_member_with_a_damaged_value_is_recovered_with_salvage() {
     source.run(Engine::Embedded, &["snapshot", "save", "source.db"]);
     // The log of a restored member lacks the keys, so its store cannot be built again.
     let (cluster, store) = (Cluster::declared(1), source.dir().display());
-    cluster.declare(&[&format!(
-        "restore: {{from: {{store: {{path: {store}}}, snapshot: source.db}}}}"
-    )]);
+    let restore = format!("restore: {{from: {{store: {{path: {store}}}, snapshot: source.db}}}}");
+    cluster.declare(&[&restore, "options: {quotaBackendBytes: 4096}"]);
+    let refused = cluster.quorate(&["up", "-f", cluster.home.manifest().to_str().unwrap()]);
+    assert_eq!(refused.code, Some(2), "{refused:#?}");
+    assert!(refused.stderr.contains("raise spec.options.quotaBackendBytes"), "{refused:#?}");
+    cluster.declare(&[&restore]);
     cluster.up();
     let id = cluster.answered().cluster;
     assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, 1_000_000_004);

@@ -48,6 +48,12 @@ pub const TIMELINE: Setting = Setting::flag_of_recover("--timeline", "from.timel
 pub const CLUSTER_ID: Setting = Setting::field("--cluster-id", "from.cluster");
 /// The file of etcdctl to restore.
 pub const SNAPSHOT: Setting = Setting::field("--snapshot", "from.snapshot");
+/// The quota of the cluster to restore.
+pub const QUOTA: Setting = Setting::file(
+    "--quota-backend-bytes",
+    "spec.options.quotaBackendBytes",
+    "the size in spec.storage, and options.quotaBackendBytes if the spec has it",
+);
 pub(crate) const ENDPOINT: Setting = Setting::field("--store-endpoint", "endpoint");
 pub(crate) const REGION: Setting = Setting::field("--store-region", "region");
 pub(crate) const ACCOUNT: Setting = Setting::field("--store-account", "account");

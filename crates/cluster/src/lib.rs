@@ -22,6 +22,7 @@ mod node_report;
 mod observed;
 mod record;
 pub mod render;
+mod restored_quota;
 mod retention;
 pub mod rollout;
 mod setting;

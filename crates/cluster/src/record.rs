@@ -35,6 +35,9 @@ pub struct Founding {
     /// What `spec.restore` has brought, once that is known. Releases before 0.5 have not recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<RestoreStatus>>,
+    /// The quota that fits the restored data. A recovery passes it on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_quota_bytes: Option<u64>,
 }
 
 impl Founding {
@@ -50,13 +53,22 @@ impl Founding {
             started: BTreeSet::new(),
             cluster: None,
             restore: None,
+            default_quota_bytes: None,
         }
     }
 
     /// Stands for the founding of a cluster that somebody else runs, of which only the ID is known.
     pub fn external(cluster: ClusterId) -> Founding {
         let (token, nodes, started) = Default::default();
-        Founding { id: FoundingId(0), token, nodes, started, cluster: Some(cluster), restore: None }
+        Founding {
+            id: FoundingId(0),
+            token,
+            nodes,
+            started,
+            cluster: Some(cluster),
+            restore: None,
+            default_quota_bytes: None,
+        }
     }
 
     /// Whether the cluster is founded from a snapshot. The token tells that, so that it is known

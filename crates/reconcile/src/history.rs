@@ -327,6 +327,7 @@ mod tests {
                 started: BTreeSet::new(),
                 cluster: Some(ClusterId(1)),
                 restore: None,
+                default_quota_bytes: None,
             };
             let now = Timestamp(second * 1000);
             history.record_node(&name, &process, read, Health::NotAsked, false, now);

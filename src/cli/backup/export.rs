@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Seek};
 
 use indicatif::ProgressBar;
-use quorate_backup::setting::AT;
+use quorate_backup::setting::{AT, QUOTA};
 use quorate_backup::{Archive, Point, Reader, format_time};
 use quorate_cluster::backup::RestoreStatus;
 use quorate_cluster::render::backup::RESTORE_STATUS_VARIABLE;
@@ -43,6 +43,9 @@ pub(super) struct Args {
     /// The quota of the cluster to restore. If the history would crowd it, leave the history out
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     quota_backend_bytes: Option<u64>,
+    /// What to do if the file exceeds that quota even so.
+    #[arg(long, hide = true, value_enum, default_value = "warn")]
+    over_quota: OverQuota,
     /// Send the file to the plugin, which writes it on its own machine.
     #[arg(long = TO_STDOUT_FLAG, hide = true)]
     to_stdout: bool,
@@ -52,6 +55,16 @@ pub(super) struct Args {
     timelines: TimelineArgs,
     #[command(flatten)]
     pub(super) store: StoreArgs,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum OverQuota {
+    /// For a file, of which it is unknown where it will be restored.
+    Warn,
+    /// For a cluster that has this quota.
+    Refuse,
+    /// For a cluster whose quota will fit the data.
+    Accept,
 }
 
 pub(super) fn run(args: Args) -> Result<ExitCode> {
@@ -68,16 +81,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
             Some(name) => copy_snapshot(&args, &archive, name, &file, bar)?,
             None => export_point(&args, &archive, at, &file, bar)?,
         };
-        if let Some(quota) = args.quota_backend_bytes.filter(|quota| status.bytes > *quota) {
-            let [bytes, quota] = [status.bytes, quota].map(human_bytes);
-            print_warnings(
-                bar,
-                [format!(
-                    "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise its \
-                 quota-backend-bytes"
-                )],
-            );
-        }
+        check_quota(&args, status.bytes, bar)?;
         if let Some(path) = &args.status_file {
             fs::write(path, serde_json::to_vec(&status)?)
                 .with_context(|| format!("cannot write {}", path.display()))?;
@@ -96,6 +100,27 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
         io::copy(&mut written, &mut io::stdout()).context("cannot send the file")?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn check_quota(args: &Args, bytes: u64, bar: &ProgressBar) -> Result<()> {
+    let Some(quota) = args.quota_backend_bytes.filter(|quota| bytes > *quota) else {
+        return Ok(());
+    };
+    let [bytes, quota] = [bytes, quota].map(human_bytes);
+    match args.over_quota {
+        OverQuota::Refuse => {
+            refuse!("the data has {bytes}, and does not fit a quota of {quota}; raise {QUOTA}")
+        }
+        OverQuota::Warn => {
+            let warning = format!(
+                "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise its \
+                 quota-backend-bytes"
+            );
+            print_warnings(bar, [warning]);
+        }
+        OverQuota::Accept => {}
+    }
+    Ok(())
 }
 
 /// A file says nothing of the revisions that its cluster had later, so only a constant can be added.

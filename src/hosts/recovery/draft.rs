@@ -149,6 +149,7 @@ impl Agent {
             started: BTreeSet::from([place.node.clone()]),
             cluster: Some(cluster),
             restore: None,
+            default_quota_bytes: self.observer.default_quota_bytes(),
         };
         Ok(RecoveredCluster {
             founding,

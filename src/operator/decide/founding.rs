@@ -19,9 +19,9 @@ use quorate_cluster::{Founding, FoundingId, NodeName, NodePhase, Timestamp};
 use crate::operator::cluster::Cluster;
 use crate::operator::memory::StateTimes;
 use crate::operator::objects::naming::{
-    CLUSTER_LABEL, FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION,
-    PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SET_ASIDE_AT_ANNOTATION, STAGE_ANNOTATION,
-    TOKEN_ANNOTATION,
+    CLUSTER_LABEL, DEFAULT_QUOTA_ANNOTATION, FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION,
+    FOUNDING_NODES_ANNOTATION, PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SET_ASIDE_AT_ANNOTATION,
+    STAGE_ANNOTATION, TOKEN_ANNOTATION,
 };
 use crate::operator::read::interpret::{self, is_scheduled, was_never_bound};
 use crate::operator::read::raw_observation::{RawObservation, node_of};
@@ -257,7 +257,10 @@ pub(crate) fn founding_and_places_on_volumes(
             started: BTreeSet::new(),
             cluster: None,
             restore: None,
+            default_quota_bytes: None,
         });
+        let quota = annotation(claim, DEFAULT_QUOTA_ANNOTATION).and_then(|text| text.parse().ok());
+        founding.default_quota_bytes = founding.default_quota_bytes.max(quota);
         founding.started.insert(node);
         founding.cluster = founding.cluster.or(owner.map(|it| it.cluster));
     }
@@ -389,6 +392,7 @@ mod tests {
             started: BTreeSet::new(),
             cluster,
             restore: None,
+            default_quota_bytes: None,
         };
         let bound = || claim(&json!("pv-1"), "Bound");
         let with = |name| {

@@ -92,6 +92,10 @@ pub(crate) fn check_request(
         timeline: lost.timeline,
         backup_index: lost.backup_index,
         founded_with_tls: status.was_founded_with_tls(),
+        default_quota_bytes: status
+            .founding
+            .as_ref()
+            .and_then(|founding| founding.default_quota_bytes),
         origin: choice.check(&cluster.object.spec, lost)?,
         nodes: lost.nodes.to_vec(),
     }))
@@ -148,6 +152,7 @@ mod tests {
             timeline: Some(2),
             backup_index: Some(90),
             founded_with_tls: Some(true),
+            default_quota_bytes: None,
             nodes: vec![NodeRemains::only_in_pod("a".into())],
             origin: SnapshotOrigin::Data {
                 location: "claim".to_owned(),

@@ -32,7 +32,7 @@ pub(crate) fn record_restore_status(
         if let Some(claim) = store.and_then(|store| store.volume_claim.as_ref()) {
             status.source = status.source.replace(STORE_VOLUME_DIR, &format!("the claim {claim}"));
         }
-        founding.restore = Some(Box::new(status));
+        founding.set_restore(status);
     }
 }
 

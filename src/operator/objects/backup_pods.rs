@@ -267,8 +267,11 @@ impl ObjectBuilder<'_> {
             SnapshotOrigin::Backup(restore) => {
                 mounts.add_store(&restore.from.store, restore.from.identity());
                 // A member with another image may be of a release that knows no packed files.
-                let line = CommandLine::export(restore, self.spec(), &file)
+                let mut line = CommandLine::export(restore, self.spec(), &file)
                     .packed_if(!is_upstream && member["image"] == self.node_image);
+                if self.object.status.as_ref().is_none_or(|status| status.recovery.is_none()) {
+                    line = line.for_new_cluster(self.spec());
+                }
                 self.command_container(RESTORE_CONTAINER, &line, &mounts)
             }
             SnapshotOrigin::Data { location, bump_revision, salvage } => {

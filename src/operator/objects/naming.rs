@@ -81,6 +81,8 @@ pub(crate) const KEPT_ANNOTATION: &str = "quorate.dev/recovered-from";
 pub(crate) const STAGE_ANNOTATION: &str = "quorate.dev/tls-stage";
 /// On a volume claim: `tls`, `backup` and `networkPolicy` of the spec in force as JSON, for the same.
 pub(crate) const PROTECTIONS_ANNOTATION: &str = "quorate.dev/protections";
+/// On a volume claim: the quota in bytes that fits the restored data, for the same.
+pub(crate) const DEFAULT_QUOTA_ANNOTATION: &str = "quorate.dev/default-quota";
 /// On a pod: the mode of its client ports, unless that is `Disabled`.
 pub(crate) const CLIENT_TLS_ANNOTATION: &str = "quorate.dev/client-tls";
 

@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 const LOG_BYTES: u64 = 512 * MIB;
 /// A default quota is a multiple of this.
 const QUOTA_STEP_BYTES: u64 = 8 * MIB;
-/// The default of both engines, which a larger volume does not raise.
+/// The default of both engines, which only restored data raises.
 const ENGINE_QUOTA_BYTES: u64 = 2048 * MIB;
 
 impl ClusterStatus {
@@ -29,6 +29,11 @@ impl ClusterStatus {
         let present = self.valid_founding().map(|founding| founding.id);
         let recovered = self.recovery.as_ref().map(|recovery| recovery.former_founding);
         present.or(recovered).map_or(Defaults::Safe, Defaults::of)
+    }
+
+    /// What a recovery passes on as [`Founding::default_quota_bytes`]; `None` if there was no recovery.
+    pub(crate) fn quota_after_recovery(&self) -> Option<u64> {
+        Some(self.recovery.as_ref()?.default_quota_bytes.unwrap_or(ENGINE_QUOTA_BYTES))
     }
 
     /// Whether the cluster has been bootstrapped, so that it may have clients.
@@ -72,14 +77,38 @@ pub(super) fn with_defaults(mut spec: ClusterSpec, status: &ClusterStatus) -> Cl
         spec.tls = tls_spec_for(&status.default_tls());
     }
 
-    let has_quota = spec.options.as_ref().is_some_and(|given| given.quota_backend_bytes.is_some());
     if status.defaults() == Defaults::Safe
-        && !has_quota
-        && let Some(quota) = volume_bytes(&spec, status).and_then(quota_for_volume)
+        && spec.quota_bytes().is_none()
+        && let Some(quota) = default_quota(&spec, status)
     {
         spec.options.get_or_insert_default().quota_backend_bytes = Some(quota);
     }
     spec
+}
+
+/// What the data needs, as far as the volumes hold it; `None` for the engine's default.
+fn default_quota(spec: &ClusterSpec, status: &ClusterStatus) -> Option<u64> {
+    let held = volume_bytes(spec, status).map(quota_for_volume);
+    // While the size of restored data is unknown, it may take all that the volume holds.
+    let Some(needed) = needed_quota(spec, status) else { return held };
+
+    let quota = held.map_or(needed, |held| held.min(needed));
+    (quota != ENGINE_QUOTA_BYTES).then_some(quota)
+}
+
+/// The default quota on volumes of any size; `None` until a restore has ended, whose pod must not
+/// change meanwhile.
+fn needed_quota(spec: &ClusterSpec, status: &ClusterStatus) -> Option<u64> {
+    if status.is_recovering() {
+        return status.quota_after_recovery();
+    }
+    match status.valid_founding() {
+        Some(founding) if founding.is_restore() => {
+            founding.cluster.and(founding.default_quota_bytes)
+        }
+        None if spec.restore.is_some() => None,
+        _ => Some(ENGINE_QUOTA_BYTES),
+    }
 }
 
 /// The section that asks for the modes of a stage; `None` for plain text.
@@ -116,11 +145,10 @@ fn volume_bytes(spec: &ClusterSpec, status: &ClusterStatus) -> Option<u64> {
 }
 
 /// The quota with which a volume holds the log, the store with its garbage, and a snapshot that is being
-/// received; `None` if it has room for the engine's default.
-fn quota_for_volume(volume_bytes: u64) -> Option<u64> {
+/// received.
+fn quota_for_volume(volume_bytes: u64) -> u64 {
     let beside_log = volume_bytes.saturating_sub(LOG_BYTES) / 5 * 2;
     // The log of a tight volume is purged earlier, so such a volume still holds a small store.
     let quota = beside_log.max(volume_bytes / 8);
-    let rounded = (quota - quota % QUOTA_STEP_BYTES).max(QUOTA_STEP_BYTES);
-    (rounded < ENGINE_QUOTA_BYTES).then_some(rounded)
+    (quota - quota % QUOTA_STEP_BYTES).max(QUOTA_STEP_BYTES)
 }

@@ -329,3 +329,34 @@ fn the_default_quota_of_a_new_cluster_fits_its_volumes() {
     not_grown["smallestVolume"] = json!({"size": "1Gi", "storageClassName": "", "accessModes": []});
     assert_eq!(quota(&start_operator(&volume("10Gi"), &not_grown)), Some(200 * MIB));
 }
+
+#[test]
+fn the_default_quota_of_a_restored_cluster_fits_its_data_as_far_as_its_volumes_do() {
+    const GIB: u64 = 1024 * MIB;
+    let quota_on = |size: &str, status: &Value| {
+        let restore = json!({"from": {"store": {"volumeClaim": "backups"}}});
+        let spec = json!({"storage": {"volumeClaimTemplate": {"size": size}}, "restore": restore});
+        quota(&start_operator(&spec, status))
+    };
+    let mut restored = founded(Defaults::Safe, "https");
+    let id = restored["founding"]["id"].as_str().unwrap().to_owned();
+    restored["founding"]["token"] = json!(format!("c-restored-{id}"));
+    restored["founding"]["defaultQuotaBytes"] = json!(6 * GIB);
+    assert_eq!(quota_on("20992Mi", &restored), Some(6 * GIB));
+    assert_eq!(quota_on("10752Mi", &restored), Some(4 * GIB));
+
+    // Until the restore has ended, the data may take all that the volume holds.
+    let mut restoring = restored.clone();
+    restoring["founding"]["cluster"] = Value::Null;
+    assert_eq!(quota_on("20992Mi", &Value::Null), Some(8 * GIB));
+    assert_eq!(quota_on("20992Mi", &restoring), Some(8 * GIB));
+
+    let recovering = json!({"recovery": {
+        "number": 1, "formerCluster": "a", "formerFounding": id, "nodes": [],
+        "origin": {"data": {"location": "claim", "bumpRevision": 1}}, "defaultQuotaBytes": 6 * GIB,
+    }});
+    assert_eq!(quota_on("20992Mi", &recovering), Some(6 * GIB));
+
+    restored["founding"]["defaultQuotaBytes"] = json!(2 * GIB);
+    assert_eq!(quota_on("20992Mi", &restored), None);
+}

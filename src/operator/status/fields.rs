@@ -221,6 +221,9 @@ pub struct Recovery {
     pub backup_index: Option<u64>,
     /// Whether it was bootstrapped with TLS, which decides the default of `spec.tls`.
     pub founded_with_tls: Option<bool>,
+    /// Its default quota, if that was fitted to restored data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_quota_bytes: Option<u64>,
     /// What was left on its nodes.
     pub nodes: Vec<NodeRemains>,
     /// The data with which the new cluster begins.
@@ -532,6 +535,7 @@ mod tests {
             started: BTreeSet::new(),
             cluster: None,
             restore: None,
+            default_quota_bytes: None,
         };
         let mut status =
             ClusterStatus { founding: Some(founding.clone()), ..ClusterStatus::default() };

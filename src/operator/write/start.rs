@@ -58,7 +58,8 @@ pub(crate) async fn found_cluster(
             if let Some(refusal) = Box::pin(check).await? {
                 return Ok(refusal);
             }
-            Founding::new(wanted.defaults.founding_id(random()?), wanted)
+            let founding = Founding::new(wanted.defaults.founding_id(random()?), wanted);
+            Founding { default_quota_bytes: cluster.status().quota_after_recovery(), ..founding }
         }
     };
     for node in nodes {

@@ -19,9 +19,9 @@ use crate::operator::error::PodsError;
 use crate::operator::memory::RefusedExpansion;
 use crate::operator::objects::argo_cd::missing_argo_cd_annotations;
 use crate::operator::objects::naming::{
-    CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION,
-    PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION,
-    TOKEN_ANNOTATION, new_place,
+    CLUSTER_ID_ANNOTATION, DEFAULT_QUOTA_ANNOTATION, FOUNDING_ID_ANNOTATION,
+    INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION, PLACE_ANNOTATION, PROTECTIONS_ANNOTATION,
+    SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION, new_place,
 };
 use crate::operator::read::change_trial::{served_with, setup_of};
 use crate::operator::read::interpret::{self, granted_size, requested_bytes, was_never_bound};
@@ -91,10 +91,16 @@ pub(crate) async fn annotate_with_protections(
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
     let protections = cluster.spec_choice.protections();
+    let founding = cluster.status().founding.as_ref();
+    let quota = founding.and_then(|founding| Some(founding.default_quota_bytes?.to_string()));
+
     let volumes = cluster.status().places.values().filter_map(|place| place.volume.as_ref());
     for claim in volumes.filter_map(|volume| raw.claims.get(volume)) {
-        if claim.annotations().get(PROTECTIONS_ANNOTATION) != protections.as_ref() {
-            let annotations = json!({PROTECTIONS_ANNOTATION: protections});
+        if claim.annotations().get(PROTECTIONS_ANNOTATION) != protections.as_ref()
+            || claim.annotations().get(DEFAULT_QUOTA_ANNOTATION) != quota.as_ref()
+        {
+            let annotations =
+                json!({PROTECTIONS_ANNOTATION: protections, DEFAULT_QUOTA_ANNOTATION: quota});
             writer.annotate_volume(cluster, claim, annotations).await?;
         }
     }

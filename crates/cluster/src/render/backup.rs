@@ -138,10 +138,18 @@ impl CommandLine {
         export.add_point(restore);
         export.add_flag("bump-revision", *bump_revision);
         export.args.extend(bump_revision.is_none().then(|| "--above-store".to_owned()));
-        let quota = spec.options.as_ref().and_then(|it| it.quota_backend_bytes);
-        let quota = quota.filter(|it| *it > 0).unwrap_or(quorate_types::DEFAULT_QUOTA_BYTES);
-        export.add_flag("quota-backend-bytes", Some(quota));
+        let quota = spec.quota_bytes().filter(|bytes| *bytes > 0);
+        export.add_flag("quota-backend-bytes", quota.or(Some(quorate_types::DEFAULT_QUOTA_BYTES)));
         export
+    }
+
+    /// The same export for `spec.restore`. It fails if the data exceeds the quota in the spec. Without one,
+    /// the quota is going to fit the data.
+    #[must_use]
+    pub fn for_new_cluster(mut self, spec: &ClusterSpec) -> CommandLine {
+        let action = if spec.quota_bytes().is_some() { "refuse" } else { "accept" };
+        self.add_flag("over-quota", Some(action));
+        self
     }
 
     /// Writes a snapshot file of a stopped member. `etcd` is the program of an upstream engine.

@@ -546,6 +546,7 @@ impl World {
             id: FoundingId(1),
             token: "w".to_owned(),
             restore: None,
+            default_quota_bytes: None,
             nodes: nodes()
                 .filter(|(_, n)| n.founder)
                 .map(|(i, n)| (name(i), url(i, n.founded_at_new_url)))

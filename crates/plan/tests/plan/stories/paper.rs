@@ -151,6 +151,7 @@ impl Paper {
             nodes,
             cluster: latched.then_some(CLUSTER),
             restore: None,
+            default_quota_bytes: None,
         });
     }
 
