@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 733f9e6a3c189ff8265898a94ea77086316ea454756df60b9b1e0dccb7db4c53
-# content: sha256 afcaf148d9c53e5965787a6b2170a421300139c7520c2ca3a7533f33aba0e7a5
+# inputs: sha256 e4a3f75dc6c12181c68edf9b0a871ef2f0b849a5f7452bc78afd63d2fbf091d9
+# content: sha256 688e095822576d3204ac771feb9b7bcb502b546dbaa8263169bc1ac65ff78602
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -275,7 +275,7 @@ spec:
                 description: 'Continuous backups. Default: those in force, if any.'
                 properties:
                   acknowledgeFormer:
-                    description: 'Confirms that the cluster is meant to begin without these former backups in its store. Write `CLUSTER-ID/TIMELINE`, as the status says. They are kept. Default: they are reported.'
+                    description: 'Confirms that the cluster is meant to begin without its newest backups in the store. Write `CLUSTER-ID/TIMELINE`, as the status says. They are kept. Default: they hold up the bootstrap.'
                     maxLength: 27
                     pattern: ^[0-9a-fA-F]{1,16}/[0-9]{1,9}$
                     type: string
@@ -1274,7 +1274,7 @@ spec:
                     - message: give either time or revision, not both
                       rule: '!(has(self.time) && has(self.revision))'
                   bumpRevision:
-                    description: 'How much is added to the revision, with all earlier ones marked as compacted. Write 1000000000 if clients of the former cluster watch or cache keys. Default: 0.'
+                    description: 'How much is added to the revision, with all earlier ones marked as compacted, so that watchers list again. 0 keeps the revision and the history. Default: enough to begin a billion above every revision in the store, or above that of a snapshot file.'
                     format: int64
                     maximum: 9007199254740991
                     minimum: 0
@@ -1908,9 +1908,6 @@ spec:
                     required:
                     - cause
                     type: object
-                  foundedEmpty:
-                    description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
-                    type: string
                   lastDrill:
                     description: The last drill.
                     properties:
@@ -2214,6 +2211,42 @@ spec:
                 description: The members that somebody has asked to replace, by node.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              restore:
+                description: What the cluster has got from `spec.restore`; absent if it was not restored.
+                properties:
+                  bytes:
+                    description: The size of the restored data, as a quota counts it.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  cluster:
+                    description: The ID of the cluster that was backed up; absent for a snapshot file.
+                    type: string
+                  firstRevision:
+                    description: The revision with which the new cluster has begun.
+                    format: int64
+                    type: integer
+                  revision:
+                    description: The revision whose keys were restored.
+                    format: int64
+                    type: integer
+                  source:
+                    description: The store, or the snapshot file in it.
+                    type: string
+                  time:
+                    description: When that cluster had this revision; absent for a snapshot file.
+                    type: string
+                  timeline:
+                    description: The timeline of that cluster.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                required:
+                - source
+                - revision
+                - firstRevision
+                - bytes
+                type: object
               rollout:
                 description: The image and the settings with which a canary has last passed, the last change if it has failed, and under `spec` the spec in force.
                 type: object
