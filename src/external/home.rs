@@ -1,14 +1,11 @@
 //! The home of an agent of external members. It has no nodes, only the files of the agent and of its
 //! backup job, and `external.json` with the last member list.
 
-use std::path::Path;
-
 use quorate_cluster::MemberList;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::spec::{BackupSpec, ExternalSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::local::HOST_HOMES_DIR;
 use crate::local::auth::read_password;
 use crate::local::home::ClusterHome;
 use crate::local::status_files::StoredStatus;
@@ -26,11 +23,6 @@ impl StoredStatus for LastMembers {
 /// Whether this is the home of an agent of external members.
 pub(crate) fn is_care_home(home: &ClusterHome) -> bool {
     home.dir().join(LastMembers::FILE_NAME).exists()
-}
-
-/// No cluster's name has a dot, so an adoption or a move that follows gets another home.
-pub(crate) fn default_home(name: &str) -> ClusterHome {
-    ClusterHome::new(Path::new(HOST_HOMES_DIR).join(format!("{name}.care")))
 }
 
 /// The command of the backup job, with the certificates and the password of the agent.

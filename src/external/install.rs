@@ -12,9 +12,9 @@ use super::succession::Successor;
 use super::{Observer, default_home};
 use crate::hosts::install::{self, CLUSTER_FILE};
 use crate::hosts::is_host_home;
+use crate::local::RunError;
 use crate::local::cluster_file::{self, SpecSource};
 use crate::local::finding::Finding;
-use crate::local::{RunError, last_spec};
 
 /// Checks that the agent would find the cluster that the file means, and could do its work.
 pub(crate) async fn check_host(
@@ -94,15 +94,7 @@ pub(crate) async fn check_host(
 /// Gives a new spec the backups and the upkeep of this host's agent, if that has external members. The
 /// spec's agent takes that one's place, which would otherwise end the backups without a word.
 pub(crate) fn carry_over(spec: &mut ClusterSpec) {
-    if let Some(former) = read_installed_spec() {
+    if let Some(former) = install::read_installed_care_spec() {
         (spec.backup, spec.maintenance) = (former.backup, former.maintenance);
     }
-}
-
-/// The spec that this host's agent follows, if that has external members.
-pub(crate) fn read_installed_spec() -> Option<ClusterSpec> {
-    let file = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
-    file.spec.external.as_ref()?;
-    let in_force = last_spec::read_spec(&default_home(&file.metadata.name)).ok();
-    Some(file.spec.succeeding(in_force.as_ref().map(|(saved, _)| &saved.spec)))
 }

@@ -19,5 +19,7 @@ mod samples;
 mod succession;
 
 pub(crate) use endpoints::{Endpoints, KUBEADM_MANIFEST, Kubeadm};
-pub(crate) use home::{backup_job_command, default_home, is_care_home};
+pub(crate) use home::{backup_job_command, is_care_home};
 pub(crate) use observer::{Observation, Observer};
+
+pub(crate) use crate::hosts::install::care_home as default_home;

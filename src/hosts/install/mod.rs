@@ -5,6 +5,7 @@
 //! before, so an interrupted installation is completed by running the command again.
 
 mod backup_key;
+mod care;
 mod certificates;
 mod disk;
 mod files;
@@ -24,6 +25,7 @@ use quorate_cluster::{NodeName, Wanted};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
 pub(crate) use self::backup_key::BackupKey;
+pub(crate) use self::care::{care_home, read_installed_care_spec};
 pub(crate) use self::files::{CLUSTER_FILE, plan_changes, plan_changes_for_care};
 use self::member_user::MemberUser;
 pub(crate) use self::secrets::check as check_secrets;

@@ -103,7 +103,7 @@ pub(super) async fn check_engine_upgrade(installation: &Installation) -> Option<
 
 /// Compares the cluster file with the one that it replaces. An invalid one may always be replaced.
 fn check_installed_file(installation: &Installation) -> Option<Finding> {
-    if let Some(cared_for) = crate::external::install::read_installed_spec() {
+    if let Some(cared_for) = super::read_installed_care_spec() {
         return (cared_for.backup.is_some() && !installation.has_backups).then(|| {
             Finding::Error(format!(
                 "this agent takes the place of one that takes backups, and its file has none; copy \

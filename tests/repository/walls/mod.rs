@@ -44,6 +44,7 @@ const BESIDE_A_PLATFORM: &[&str] = &[
     "create_ca",
     "crd",
     "init_care",
+    "init_key",
     "init_kubeadm",
     "install",
     "operator",
