@@ -7,7 +7,8 @@
 //!
 //! After a restore, the former peers have another cluster ID. After an upgrade by kubeadm, the settings of every
 //! member list only itself, and a member that had joined gets another ID too. So a caller of another cluster counts
-//! if it asks for this member's ID, or if its certificate was verified.
+//! if it asks for this member's ID. One that asks for another ID needs a verified certificate, and has to know that
+//! this member has had data. A cluster that has added this address by mistake has never seen any.
 //!
 //! A member that etcd's tool has restored alone never yields once it has served. Before that, it does not start while
 //! a leader of its former cluster calls, because that cluster still has a quorum.
@@ -140,17 +141,17 @@ impl<'a> LoneFounder<'a> {
         may_serve: &mut Option<oneshot::Sender<()>>,
     ) -> Result<(), StartRefusal> {
         let mut callers = node.unknown_callers();
-        let is_former_peer =
-            |&UnknownCaller { id, to, is_of_other_cluster, .. }: &UnknownCaller| {
-                if is_of_other_cluster {
-                    to == self.member || self.verifies_peers
-                } else {
-                    node.read(|it| it.member(id).is_none() && !it.is_removed(id))
-                }
-            };
+        let is_former_peer = |caller: &UnknownCaller, has_served: bool| {
+            let UnknownCaller { id, to, is_of_other_cluster, has_seen_data, .. } = *caller;
+            if !is_of_other_cluster {
+                return node.read(|state| state.member(id).is_none() && !state.is_removed(id));
+            }
+            // A caller of 0.4 does not say what it has seen, so it counts only while no write is at stake.
+            to == self.member || self.verifies_peers && (has_seen_data || !has_served)
+        };
         if self.record.stage == Stage::Restored {
-            let leads = |it: &Option<UnknownCaller>| {
-                it.is_some_and(|it| it.is_leader && is_former_peer(&it))
+            let leads = |caller: &Option<UnknownCaller>| {
+                caller.is_some_and(|caller| caller.is_leader && is_former_peer(&caller, false))
             };
             let called = timeout(RESTORED_LISTEN_TIME, callers.wait_for(leads)).await;
             return match called.ok().and_then(|it| *it.ok()?) {
@@ -163,7 +164,8 @@ impl<'a> LoneFounder<'a> {
             // Whether or not somebody has called, the check below decides.
             let _ = timeout(
                 LISTEN_TIME,
-                callers.wait_for(|it| it.as_ref().is_some_and(is_former_peer)),
+                callers
+                    .wait_for(|caller| caller.is_some_and(|caller| is_former_peer(&caller, false))),
             )
             .await;
         }
@@ -172,7 +174,8 @@ impl<'a> LoneFounder<'a> {
                 return Ok(Record::remove(self.home)?);
             }
             let caller = *callers.borrow_and_update();
-            if let Some(UnknownCaller { id, to, .. }) = caller.filter(is_former_peer) {
+            let former_peer = caller.filter(|caller| is_former_peer(caller, !is_listening));
+            if let Some(UnknownCaller { id, to, .. }) = former_peer {
                 if let Err(error) = self.record(Stage::YieldedAs(id, to)) {
                     tracing::warn!(
                         "the next start cannot know why this one ends: {}",

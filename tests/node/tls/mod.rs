@@ -6,6 +6,7 @@ mod clusters;
 mod connections;
 mod discovery;
 mod issuers;
+mod lone_founder;
 mod rotation;
 mod settings;
 mod upgrade;

@@ -127,6 +127,7 @@ async fn request_upgrade(
     *request.uri_mut() = Uri::from_static(handshake::HANDSHAKE_PATH);
     *request.headers_mut() = handshake.headers();
     request.headers_mut().insert(HOST, host);
+    handshake::write_has_seen_data(request.headers_mut(), expected_incarnation.is_some());
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(http)?;
     // Both `select!`s below poll the connection, and polling it after its end would panic without

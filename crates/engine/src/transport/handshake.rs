@@ -23,6 +23,7 @@ pub const CLUSTER_HEADER: HeaderName = HeaderName::from_static("x-etcd-cluster-i
 const FROM_HEADER: HeaderName = HeaderName::from_static("x-server-from");
 const TO_HEADER: HeaderName = HeaderName::from_static("x-raft-to");
 const INCARNATION_HEADER: HeaderName = HeaderName::from_static("x-quorate-incarnation");
+const SEEN_DATA_HEADER: HeaderName = HeaderName::from_static("x-quorate-seen-data");
 const LANE_HEADER: HeaderName = HeaderName::from_static("x-quorate-lane");
 const SILENCE_HEADER: HeaderName = HeaderName::from_static("x-quorate-silence-ms");
 
@@ -205,6 +206,16 @@ impl Handshake {
         };
         Err(Refusal::new(RefusalKind::WrongTarget, what))
     }
+}
+
+/// Adds to a request whether its sender knows that the member which it calls has had data.
+pub(super) fn write_has_seen_data(headers: &mut HeaderMap, has_seen_data: bool) {
+    headers.insert(SEEN_DATA_HEADER, to_header_value(has_seen_data));
+}
+
+/// `None` for a member of 0.4 or earlier, which does not say.
+pub(super) fn read_has_seen_data(headers: &HeaderMap) -> Option<bool> {
+    parse_header(headers, &SEEN_DATA_HEADER).ok()
 }
 
 /// The headers of a response that accepts (status 101) or refuses the handshake.

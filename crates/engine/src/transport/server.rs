@@ -192,7 +192,8 @@ impl<D: PeerService> ServerState<D> {
         let established =
             Handshake::from_headers(request.method(), request.headers()).and_then(|handshake| {
                 if handshake.from.cluster != own.cluster {
-                    service.on_other_cluster(&handshake);
+                    let has_seen_data = handshake::read_has_seen_data(request.headers());
+                    service.on_other_cluster(&handshake, has_seen_data);
                 }
                 handshake.check_ids(&own)?;
                 service.authorize(&handshake)?;

@@ -159,11 +159,12 @@ impl NodeInner {
 
 impl NodeInner {
     /// A leader stays the last caller, because it calls on the other lanes too.
-    fn note_unknown_caller(&self, who: &Handshake) {
+    fn note_unknown_caller(&self, who: &Handshake, has_seen_data: bool) {
         let caller = UnknownCaller {
             id: who.from.member,
             to: who.to,
             is_of_other_cluster: who.from.cluster != self.shared.ids.cluster,
+            has_seen_data,
             is_leader: who.lane == Lane::Append,
         };
         self.unknown_caller.send_modify(|last| {
@@ -178,8 +179,12 @@ impl PeerService for NodeInner {
         Identity { cluster: ids.cluster, member: ids.member, incarnation: ids.incarnation }
     }
 
-    fn on_other_cluster(&self, who: &Handshake) {
-        self.note_unknown_caller(who);
+    fn on_other_cluster(&self, who: &Handshake, has_seen_data: Option<bool>) {
+        // Its cluster has only added this address, which says nothing of this member's data.
+        if has_seen_data == Some(false) && who.to != self.own_id() {
+            return;
+        }
+        self.note_unknown_caller(who, has_seen_data == Some(true));
     }
 
     fn authorize(&self, who: &Handshake) -> Result<(), Refusal> {
@@ -202,7 +207,7 @@ impl PeerService for NodeInner {
         // incarnation is not recorded yet.
         let expected = expected.unwrap_or_else(|| {
             if self.member_info(id).is_none() {
-                self.note_unknown_caller(who);
+                self.note_unknown_caller(who, false);
                 return incarnation;
             }
             *self.unpublished_incarnations.lock().entry(id).or_insert(incarnation)
