@@ -28,6 +28,7 @@ use super::home::{LastMembers, backup_job_command, is_care_home};
 use super::observer::Purpose;
 use super::succession::Successor;
 use super::{Observation, Observer};
+use crate::hosts::install::BackupKey;
 use crate::local::cluster_file::{self, SpecSource};
 use crate::local::home::{ClusterHome, RecordFile};
 use crate::local::run::{Emit, End, Event, Platform, Run, write_home_hint};
@@ -108,7 +109,8 @@ fn check_file(
     bytes: Vec<u8>,
     in_force: Option<&ClusterSpec>,
 ) -> Result<Successor, RunError> {
-    let (spec, text) = cluster_file::parse_spec(bytes, path)?;
+    let (mut spec, text) = cluster_file::parse_spec(bytes, path)?;
+    BackupKey::use_in_place(&mut spec.spec, path);
     let in_file = |error| SpecSource::spec_error(Some(SpecSource { path, text: &text }), error);
     let dir = home.dir().display();
     if spec.spec.external.is_none() {

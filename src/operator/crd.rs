@@ -121,6 +121,7 @@ fn printer_columns() -> Vec<CustomResourceColumnDefinition> {
 /// spec cannot name hosts, and the name must be short enough for the suffixes that pod names get.
 fn cluster_schema() -> Value {
     let mut spec = to_structural(schemars::schema_for!(ClusterSpec).to_value());
+    describe_buckets_once(&mut spec);
     add_validation_rule(
         &mut spec,
         ".nodes",
@@ -176,6 +177,21 @@ fn cluster_schema() -> Value {
             "status": status,
         },
     })
+}
+
+/// The buckets of a restore have the fields of those for backups. Their descriptions are not repeated,
+/// because `kubectl apply` limits the size of the definition.
+fn describe_buckets_once(spec: &mut Value) {
+    let stores = &mut spec["properties"]["restore"]["properties"]["from"]["properties"]["store"];
+    for kind in ["s3", "gcs", "azure"] {
+        let bucket = &mut stores["properties"][kind];
+        bucket["description"] = json!(format!("As `spec.backup.store.{kind}`."));
+
+        let fields = bucket["properties"].as_object_mut().into_iter().flat_map(Map::values_mut);
+        for field in fields.filter_map(Value::as_object_mut) {
+            field.remove("description");
+        }
+    }
 }
 
 /// Moves the rules about fields that must not change from the spec's schema to that of the whole

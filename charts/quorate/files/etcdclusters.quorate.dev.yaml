@@ -1205,59 +1205,48 @@ spec:
                         description: The store, as in `spec.backup` of the cluster that was backed up. Give one of its fields.
                         properties:
                           azure:
-                            description: A container of Azure Blob Storage.
+                            description: As `spec.backup.store.azure`.
                             properties:
                               account:
-                                description: 'The storage account of an Azure container. Default: that in the credentials.'
                                 maxLength: 24
                                 minLength: 3
                                 pattern: ^[a-z0-9]+$
                                 type: string
                               bucket:
-                                description: The name of the bucket or container.
                                 maxLength: 222
                                 minLength: 1
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               caSecret:
-                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               cloudIdentity:
-                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
                                 type: boolean
                               credentialsFile:
-                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               credentialsSecret:
-                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               endpoint:
-                                description: 'The URL of the server. Default: that of the cloud.'
                                 maxLength: 512
                                 minLength: 1
                                 type: string
                               prefix:
-                                description: 'The folder in it. Default: none.'
                                 maxLength: 512
                                 type: string
                               region:
-                                description: 'The region of an S3 bucket. Default: that in the credentials, or `us-east-1`.'
                                 maxLength: 63
                                 minLength: 1
                                 type: string
                               serviceAccountName:
-                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1265,59 +1254,48 @@ spec:
                             - bucket
                             type: object
                           gcs:
-                            description: A bucket of Google Cloud Storage.
+                            description: As `spec.backup.store.gcs`.
                             properties:
                               account:
-                                description: 'The storage account of an Azure container. Default: that in the credentials.'
                                 maxLength: 24
                                 minLength: 3
                                 pattern: ^[a-z0-9]+$
                                 type: string
                               bucket:
-                                description: The name of the bucket or container.
                                 maxLength: 222
                                 minLength: 1
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               caSecret:
-                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               cloudIdentity:
-                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
                                 type: boolean
                               credentialsFile:
-                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               credentialsSecret:
-                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               endpoint:
-                                description: 'The URL of the server. Default: that of the cloud.'
                                 maxLength: 512
                                 minLength: 1
                                 type: string
                               prefix:
-                                description: 'The folder in it. Default: none.'
                                 maxLength: 512
                                 type: string
                               region:
-                                description: 'The region of an S3 bucket. Default: that in the credentials, or `us-east-1`.'
                                 maxLength: 63
                                 minLength: 1
                                 type: string
                               serviceAccountName:
-                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1330,59 +1308,48 @@ spec:
                             minLength: 1
                             type: string
                           s3:
-                            description: A bucket of Amazon S3, or of another server with its API.
+                            description: As `spec.backup.store.s3`.
                             properties:
                               account:
-                                description: 'The storage account of an Azure container. Default: that in the credentials.'
                                 maxLength: 24
                                 minLength: 3
                                 pattern: ^[a-z0-9]+$
                                 type: string
                               bucket:
-                                description: The name of the bucket or container.
                                 maxLength: 222
                                 minLength: 1
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               caSecret:
-                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               cloudIdentity:
-                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
                                 type: boolean
                               credentialsFile:
-                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
                               credentialsSecret:
-                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               endpoint:
-                                description: 'The URL of the server. Default: that of the cloud.'
                                 maxLength: 512
                                 minLength: 1
                                 type: string
                               prefix:
-                                description: 'The folder in it. Default: none.'
                                 maxLength: 512
                                 type: string
                               region:
-                                description: 'The region of an S3 bucket. Default: that in the credentials, or `us-east-1`.'
                                 maxLength: 63
                                 minLength: 1
                                 type: string
                               serviceAccountName:
-                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
                                 maxLength: 253
                                 minLength: 1
                                 type: string

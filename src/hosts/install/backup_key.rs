@@ -38,6 +38,16 @@ impl BackupKey {
         self.given.as_ref().filter(|_| self.path.symlink_metadata().is_err())
     }
 
+    /// Has an agent that runs without an installation use the key that one would copy.
+    pub(crate) fn use_in_place(spec: &mut ClusterSpec, file: &Path) {
+        let key = BackupKey::find(spec, &cluster_file::canonical_file_path(file));
+        let beside = key.as_ref().and_then(BackupKey::to_copy);
+        let encryption = spec.backup.as_mut().and_then(|backup| backup.encryption.as_mut());
+        if let Some((encryption, beside)) = encryption.zip(beside) {
+            encryption.identity_file = Some(beside.to_string_lossy().into_owned());
+        }
+    }
+
     /// `is_copied` is the user's word that a copy of the key is elsewhere.
     pub(crate) fn check(&self, home: &ClusterHome, is_copied: bool) -> Vec<Finding> {
         let source = self.to_copy().unwrap_or(&self.path);
