@@ -4,8 +4,7 @@
 #   kubectl apply -f deploy/samples/howto-kubernetes.yaml
 #   kubectl get etcdclusters -w
 #
-# Clients mount the Secret hilinux-etcd-cluster-client, which has their certificate, and connect to
-# https://hilinux-etcd-cluster-client:2379.
+# Clients in the cluster reach it at http://hilinux-etcd-cluster-client:2379, a Service.
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
@@ -14,3 +13,5 @@ spec:
   replicas: 3
   # Part of the members' identity, like etcd's ETCD_INITIAL_CLUSTER_TOKEN; never changed.
   token: hilinux-etcd-cluster
+  # Plain text, so every pod can read and delete everything. Without this line, clients need certificates.
+  tls: {peer: {mode: Disabled}, client: {mode: Disabled}}
