@@ -290,7 +290,7 @@ fn read_setup(
         discovery,
         forces_new_cluster,
         imports_etcd: args.imports_etcd,
-        avoids_v2_api: std::env::var(AVOIDS_V2_VARIABLE).is_ok_and(|it| it == "true"),
+        avoids_v2_api: std::env::var(AVOIDS_V2_VARIABLE).is_ok_and(|value| value == "true"),
         restore_file: args.restore_file.clone(),
         request: StartRequest {
             founding: args.founding_id,

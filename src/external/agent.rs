@@ -58,7 +58,7 @@ pub(crate) async fn run(
     let (Successor { spec, kept_sections }, file_problem) = match bytes
         .as_ref()
         .map_err(|it| BadInput(it.0.clone()).into())
-        .and_then(|it| check_file(home, file, it.clone(), None))
+        .and_then(|bytes| check_file(home, file, bytes.clone(), None))
     {
         Ok(successor) => (successor, None),
         Err(error) if is_care_home(home) => {

@@ -45,13 +45,12 @@ impl BootstrapCheck {
 
     async fn state(&mut self) -> CheckState {
         let _ = tokio::time::timeout(WAIT_IN_TURN, self.result.wait_for(Option::is_some)).await;
-        match &*self.result.borrow() {
-            Some(result) => result.state.clone(),
-            None => {
-                let age_ms = Clock.steady_now().since(self.started_at);
-                CheckState::Running { age_ms, obstacle: None }
-            }
+        if let Some(result) = &*self.result.borrow() {
+            return result.state.clone();
         }
+
+        let age_ms = Clock.steady_now().since(self.started_at);
+        CheckState::Running { age_ms, obstacle: None }
     }
 }
 

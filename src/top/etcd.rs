@@ -56,7 +56,7 @@ impl EtcdSource {
         let dir = options.scratch_dir.as_path();
         let file = tempfile::tempfile_in(dir)
             .and_then(|it| it.set_permissions(Permissions::from_mode(0o600)).map(|()| it))
-            .map_err(|it| TopError::Scratch(dir.to_owned(), it))?;
+            .map_err(|error| TopError::Scratch(dir.to_owned(), error))?;
         check_room(&file, dir, bytes)?;
         let is_leader = status.leader == Some(status.member) && members.all.len() > 1;
         on_progress(Progress::Announced { member: member.name.clone(), is_leader, bytes });
@@ -175,7 +175,7 @@ async fn download(
         if is_first {
             check_room(file, dir, total_bytes)?;
         }
-        writer.write_all(&piece.blob).map_err(|it| TopError::Scratch(dir.to_owned(), it))?;
+        writer.write_all(&piece.blob).map_err(|error| TopError::Scratch(dir.to_owned(), error))?;
         verifier.update(&piece.blob);
         on_progress(Progress::Advanced { activity: "downloading", done_bytes, total_bytes });
     }

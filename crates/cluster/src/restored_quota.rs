@@ -53,7 +53,7 @@ mod tests {
         founding.set_restore(serde_json::from_value(status).unwrap());
 
         let spec: ClusterSpec = serde_yaml::from_str(spec).unwrap();
-        let mut wanted = Wanted::external("db", [].into(), spec.upkeep_policy());
+        let mut wanted = Wanted::external("db", [].into(), crate::UpkeepPolicy::default());
         wanted.follow_default_quota(&spec, founding.default_quota_bytes);
         wanted.options.quota_backend_bytes
     }

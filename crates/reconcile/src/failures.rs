@@ -206,7 +206,7 @@ impl Failures {
     pub fn problems(&self) -> Vec<Problem> {
         let lasting = self.series.values().filter_map(|it| it.reported.as_ref());
         lasting
-            .map(|it| it.0.problem())
+            .map(|(failure, ..)| failure.problem())
             .chain(self.held_bootstrap.clone())
             .chain(self.standstill.problem())
             .collect()

@@ -148,7 +148,8 @@ async fn choose_member<'a>(members: &'a Members, cluster: Option<&str>) -> Resul
     let has_voter =
         candidates.iter().any(|it| it.status.role == Role::Voter && it.status.leader.is_some());
     let able = candidates.iter().filter(|it| !has_voter || it.status.role == Role::Voter);
-    let Some(newest) = able.max_by_key(|it| (it.status.leader.is_some(), it.status.applied_index))
+    let Some(newest) =
+        able.max_by_key(|member| (member.status.leader.is_some(), member.status.applied_index))
     else {
         if let Some(position) = failures.iter().position(is_unauthorized) {
             bail!(describe_failure(failures.swap_remove(position)));

@@ -263,7 +263,7 @@ impl Executor for PodTurn<'_> {
             read_remains_if_due(cluster, &mut memory.outage, plan, false).await;
             return Ok(false);
         }
-        follow_recovery(cluster, memory, reader, writer, plan).await
+        Box::pin(follow_recovery(cluster, memory, reader, writer, plan)).await
     }
 
     async fn prepare(

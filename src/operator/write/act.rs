@@ -81,7 +81,7 @@ pub(crate) async fn change_nodes(
             Box::pin(stop_node(cluster, memory, reader, writer, plan, node, (*member, *why))).await
         }
         Step::ForgetNode { node, .. } => {
-            forget_node(cluster, memory, reader, writer, plan, node).await
+            Box::pin(forget_node(cluster, memory, reader, writer, plan, node)).await
         }
         _ => Ok(Outcome::Done),
     }

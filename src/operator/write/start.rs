@@ -89,9 +89,16 @@ pub(crate) async fn found_cluster(
         cluster.draft_places.remove(node);
         let config = founding_config(cluster, wanted, &founding, node);
         let start = PodStart { founding: Some(founding.id), is_first: true, ..PodStart::default() };
-        if let Err(error) =
-            create_node_objects(cluster, memory, reader, writer, node, (config, start), plan.raw)
-                .await
+        if let Err(error) = Box::pin(create_node_objects(
+            cluster,
+            memory,
+            reader,
+            writer,
+            node,
+            (config, start),
+            plan.raw,
+        ))
+        .await
         {
             first_error.get_or_insert(error);
         }
@@ -196,8 +203,16 @@ pub(crate) async fn start_nodes(
                 PodStart { founding, member: Some(*member), replaces, is_learner, is_first: false },
             )
         };
-        match create_node_objects(cluster, memory, reader, writer, node, (config, start), plan.raw)
-            .await
+        match Box::pin(create_node_objects(
+            cluster,
+            memory,
+            reader,
+            writer,
+            node,
+            (config, start),
+            plan.raw,
+        ))
+        .await
         {
             Ok(true) => outcome = Outcome::Done,
             Ok(false) => {}
