@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::NodeName;
 use quorate_io::tls::managed::Bundle;
-use quorate_node::home::{create_dirs, write_text};
+use quorate_node::home::{NodeHome, create_dirs, write_text};
 use rustix::fs::{Mode, OFlags};
 
 use super::home::{ClusterHome, ClusterHomeError, io_error};
+use super::observe::read_config;
 
 /// What a reconciler and the commands write into a home, besides its nodes and `tls/`. The last two
 /// are deleted last, so that an interrupted deletion can be repeated.
@@ -171,6 +172,13 @@ fn is_node_home(dir: &Path) -> bool {
     if has(&"cluster.json") || dir.extension().is_some() || dir.ends_with(TLS_DIR) {
         return false;
     }
+
+    // A copy under another name has the configuration of its original.
+    let config = read_config(&NodeHome::new(dir));
+    if config.is_ok_and(|config| config.is_some_and(|config| !dir.ends_with(config.name))) {
+        return false;
+    }
+
     let has_only_lock = || list(dir).is_ok_and(|names| names == ["lock"]);
     NODE_MARKS.into_iter().filter(has).count() >= 2 || has_own_ignore_file(dir) || has_only_lock()
 }

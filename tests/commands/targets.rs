@@ -159,9 +159,11 @@ fn a_home_of_a_former_release_is_hidden_from_git_at_its_next_start() {
     let _second = machine.up("shop");
     assert_eq!(unstaged(), "");
 
-    // A line of the user's outlasts the cluster.
+    // A line of the user's outlasts the cluster, and so does a copy of a node.
+    machine.run("shop", "quorate down && cp -a home/shop-0 home/before-upgrade").ok();
     machine.run("shop", "echo /my.key >>home/.gitignore && quorate down --delete-data -y").ok();
-    assert_eq!(machine.run("shop", "ls -A home").ok(), ".gitignore\n");
+    assert_eq!(machine.run("shop", "ls -A home").ok(), ".gitignore\nbefore-upgrade\n");
+    assert!(machine.path("shop/home/before-upgrade/data/log").exists());
 }
 
 #[test]
