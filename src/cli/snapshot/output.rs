@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 
-use quorate_backup::Scratch;
+use quorate_backup::{Reserve, Scratch, SparingWriter};
 use quorate_client::Client;
 use quorate_engine::snapshot_file::{FileError, PackedFile, read_stored_records};
 use tempfile::NamedTempFile;
@@ -59,8 +59,14 @@ impl OutputFile {
         let bar = progress::bar("saving", u64::MAX);
         bar.tick();
         let mut download = client.snapshot(endpoint).await?;
+
+        // The file may be on the disk of a member, which ends when it cannot write its log.
+        let mut output = SparingWriter::new(self.file(), Reserve::Whole);
         while let Some(piece) = download.next_piece().await? {
-            self.file().write_all(&piece.blob)?;
+            if bar.position() == 0 {
+                Reserve::Whole.check(self.file(), piece.remaining_bytes)?;
+            }
+            output.write_all(&piece.blob)?;
             bar.inc(piece.blob.len() as u64);
             bar.set_length(bar.position().saturating_add(piece.remaining_bytes));
         }
