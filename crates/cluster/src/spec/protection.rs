@@ -53,19 +53,25 @@ impl ClusterSpec {
     ///
     /// # Errors
     ///
-    /// A cluster with the safe defaults would store plain backups in a bucket, and does not say so.
+    /// A cluster with the safe defaults would store plain backups in a bucket, or of data that was
+    /// encrypted, and does not say so.
     pub fn check_with_defaults(&self, defaults: Defaults) -> CheckResult {
         let Some(backup) = &self.backup else { return Ok(()) };
-        if defaults == Defaults::Former
-            || backup.store.bucket().is_none()
-            || backup.encryption.is_some()
-        {
+        if defaults == Defaults::Former || backup.encryption.is_some() {
             return Ok(());
         }
 
+        let source_key = self.restore.as_ref().map(|restore| restore.from.identity());
+        let what = if backup.store.bucket().is_some() {
+            "whoever can read the bucket could read every key in these backups"
+        } else if source_key.is_some_and(|key| key.file.or(key.secret).is_some()) {
+            "the data comes from encrypted backups, and these would not be encrypted"
+        } else {
+            return Ok(());
+        };
         Err(SpecError::at(
             "spec.backup",
-            "whoever can read the bucket could read every key in these backups",
+            what,
             "make a key with `age-keygen` and name it as encryption.identityFile (on Kubernetes, \
              encryption.identitySecret), or write encryption: {enabled: false}",
         ))
@@ -199,6 +205,10 @@ mod tests {
         assert!(check(&backups("a", KEY), "", Defaults::Safe));
         assert!(check(&backups("a", NO_KEY), "", Defaults::Safe));
         assert!(check("backup: {store: {path: /b}}", "", Defaults::Safe));
+        let restore = "restore: {from: {store: {path: /b}, identityFile: /key}}";
+        let restored = |more| format!("{restore}, backup: {{store: {{path: /b}}, {more}}}");
+        assert!(!check(&restored(""), "", Defaults::Safe));
+        assert!(check(&restored(NO_KEY), "", Defaults::Safe));
         assert!(!check(&backups("b", ""), &backups("a", NO_KEY), Defaults::Safe));
     }
 }
