@@ -371,7 +371,7 @@ impl Executor for CareTurn<'_> {
         if self.spec.backup.is_some() {
             self.local.write_backup_endpoints(&urls)?;
         }
-        let own = self.local.keep_backup_job(backup.zip(command), &urls).await;
+        let own = self.local.keep_backup_job(backup.zip(command), &urls, true).await;
         self.observer.own_backup =
             own.filter(|_| !(self.local.is_backup_standby() && is_elsewhere));
         Ok(self.home.update_status(self.observer.own_backup.as_ref())?)

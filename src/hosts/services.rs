@@ -145,12 +145,15 @@ impl Agent {
             .values()
             .filter(|it| !survey.page_at(it).is_err_and(NoPage::is_other_cluster));
         let endpoints: Vec<_> = in_cluster.map(|it| it.client_url.clone()).collect();
+        let began_with_data = !self.observer.host.recoveries.is_empty()
+            || self.observer.spec().adopted_cluster.is_some();
         let own = self
             .local
             .run_backup_job(
                 spec.backup.as_ref().filter(|_| is_member),
                 &endpoints,
                 spec.root_password_file(),
+                began_with_data,
             )
             .await?;
         self.services.own_backup = own.clone().filter(|_| !self.local.is_backup_standby());

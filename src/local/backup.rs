@@ -155,7 +155,7 @@ impl LocalExecutor {
         let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
         let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
         let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
-        let status = self.run_backup_job(backup, &urls, None).await?;
+        let status = self.run_backup_job(backup, &urls, None, false).await?;
         self.home.update_status(status.as_ref())?;
         Ok(status)
     }
@@ -171,12 +171,13 @@ impl LocalExecutor {
     }
 
     /// As [`Self::reconcile_backup`], for the members at these URLs, and without recording the
-    /// state.
+    /// state. `began_with_data` is for a cluster that was adopted, or recovered on several hosts.
     pub(crate) async fn run_backup_job(
         &mut self,
         backup: Option<&BackupSpec>,
         endpoints: &[String],
         root_password_file: Option<&str>,
+        began_with_data: bool,
     ) -> Result<Option<BackupStatus>, LocalError> {
         let now = Clock.steady_now();
         if self.backup.checked_at.is_some_and(|at| now.since(at) < CHECK_INTERVAL_MS) {
@@ -191,7 +192,8 @@ impl LocalExecutor {
             backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
         let wanted = wanted.map(|it| it.with_full_after(self.backup.full_requested_at));
         let wanted = wanted.zip(name).map(|(job, name)| job.with_cluster_name(&name));
-        Ok(self.keep_backup_job(backup.zip(wanted), endpoints).await)
+        let began_with_data = began_with_data || founding.is_some_and(|own| own.is_restore());
+        Ok(self.keep_backup_job(backup.zip(wanted), endpoints, began_with_data).await)
     }
 
     /// Keeps a job running with this command for these backups, or none, and returns their state.
@@ -199,12 +201,14 @@ impl LocalExecutor {
         &mut self,
         wanted: Option<(&BackupSpec, CommandLine)>,
         endpoints: &[String],
+        began_with_data: bool,
     ) -> Option<BackupStatus> {
         let (backup, wanted) = wanted.unzip();
         let mut report = self.backup.report.take().unwrap_or_else(|| {
             let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
             BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })
         });
+        report.began_with_data = began_with_data;
         if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
             let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
             report.fail(format!("{error}{}", cause.unwrap_or_default()));

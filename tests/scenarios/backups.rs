@@ -323,4 +323,14 @@ fn after_a_lost_home_the_same_file_serves_neither_an_empty_nor_an_old_state() {
     // The acknowledgement does not cover the next loss.
     cluster.start_up(&[]);
     wait_for_hold(&cluster, "FormerBackups", &format!("acknowledgeFormer: \"{first:x}/2\""));
+
+    // Without the section, nothing reads the store before the bootstrap. The job does so afterwards.
+    cluster.declare(&[]);
+    cluster.answered();
+    cluster.declare(&[&backup("")]);
+    eventually("the former backups to be reported", SOON, || {
+        let (code, report) = cluster.try_status()?;
+        let is_reported = report.problems.iter().any(|problem| problem.reason == "FoundedEmpty");
+        if code == Some(3) && is_reported { Ok(()) } else { Err(report.sentence) }
+    });
 }

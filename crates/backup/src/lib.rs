@@ -45,8 +45,8 @@ pub use former::Bootstrap;
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
 pub use quorate_cluster::backup_job::{
-    ClusterName, Comparison, DrillReport, FullState, Gap, JobState, RestorableRange, RestoreReport,
-    Timeline, V2_KEYS_WARNING,
+    ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
+    RestoreReport, Timeline, V2_KEYS_WARNING,
 };
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Point, Reader, Resolved};

@@ -50,6 +50,10 @@ pub struct BackupStatus {
     /// The last time that changes could not be archived. The gap lasts until the next full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_gap: Option<BackupEvent>,
+    /// Set if the cluster was bootstrapped empty although its store has earlier backups, until
+    /// `spec.backup.acknowledgeFormer` names them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub founded_empty: Option<String>,
 }
 
 /// A full backup, a drill or a gap.

@@ -42,6 +42,9 @@ pub struct JobState {
     pub uncompared_since: Option<Timestamp>,
     /// The last time that changes could not be archived.
     pub last_gap: Option<Gap>,
+    /// The backups in the store that end before those of this founding begin, newest first.
+    #[serde(default)]
+    pub former_backups: Vec<FormerBackups>,
 }
 
 /// A full in the store.
@@ -65,6 +68,18 @@ pub struct Gap {
     pub time: Timestamp,
     /// What caused it.
     pub reason: String,
+}
+
+/// The last state that can be restored from a former history.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FormerBackups {
+    /// Their timeline.
+    #[serde(flatten)]
+    pub timeline: Timeline,
+    /// Their last revision.
+    pub revision: i64,
+    /// When the former cluster last had that revision.
+    pub until: Timestamp,
 }
 
 /// The name by which a cluster recognises its backups, because its ID changes.

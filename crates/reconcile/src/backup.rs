@@ -3,7 +3,7 @@
 
 use quorate_client::{TimeLimit, peer};
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
-use quorate_cluster::backup_job::{Comparison, DrillReport, JobState};
+use quorate_cluster::backup_job::{Comparison, DrillReport, FormerBackups, JobState};
 use quorate_cluster::render::caller::ERROR_PREFIX;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::time::{Schedule, format_time, parse_time};
@@ -24,6 +24,8 @@ const HICCUP_MS: u64 = 5_000;
 pub struct BackupReport {
     /// What is shown to people.
     pub status: BackupStatus,
+    /// Whether the cluster was restored, recovered or adopted, so that former backups are expected.
+    pub began_with_data: bool,
     /// The last value of `restorableUntil` that the job has reported.
     restorable_until: Option<Timestamp>,
     /// The same for the revision.
@@ -121,6 +123,11 @@ impl BackupReport {
             return;
         };
         status.timeline = Some(timeline.number);
+        let is_unexpected = |it: &&FormerBackups| {
+            !self.began_with_data && spec.acknowledged_timeline() != Some(it.timeline)
+        };
+        let newest = state.former_backups.first().filter(is_unexpected);
+        status.founded_empty = newest.map(|it| describe_former(&state.former_backups, it));
         let event = |time, summary| BackupEvent { time: format_time(time), summary };
         status.last_full = state.last_full.map(|it| {
             event(it.time, format!("revision {}, {} stored", it.revision, describe_size(it.bytes)))
@@ -176,6 +183,20 @@ impl BackupReport {
 
 fn see_log(cause: &str) -> Fault {
     Fault::new(cause, "look at the job's log").fixed_by(FixedBy::ReadingBackupLog)
+}
+
+fn describe_former(all: &[FormerBackups], newest: &FormerBackups) -> String {
+    let describe = |FormerBackups { timeline, revision, until }: &FormerBackups| {
+        let (cluster, number, until) = (timeline.cluster, timeline.number, format_time(*until));
+        format!("cluster {cluster}, timeline {number}, to revision {revision} at {until:.19}Z")
+    };
+    format!(
+        "this cluster was bootstrapped empty, and its store has former backups ({}). To get that \
+         data back, delete this cluster and bootstrap it with spec.restore (docs/recover.md). To \
+         go on without it, set spec.backup.acknowledgeFormer to \"{}\"",
+        all.iter().map(describe).collect::<Vec<_>>().join("; "),
+        newest.timeline
+    )
 }
 
 fn describe_drill(drill: &DrillReport) -> String {

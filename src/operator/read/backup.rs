@@ -1,7 +1,7 @@
 //! Asks the backup job for its state.
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_cluster::Timestamp;
+use quorate_cluster::{Founding, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_reconcile::backup::BackupReport;
 
@@ -25,8 +25,10 @@ pub(crate) async fn poll_backup_job(cluster: &Cluster, backup: &mut BackupJob) {
         return;
     }
 
+    let is_restored = cluster.status().founding.as_ref().is_some_and(Founding::is_restore);
     let (Some(spec), job) = (&cluster.object.spec.backup, backup) else { return };
     let report = job.report.get_or_insert_with(|| BackupReport::new(recorded.unwrap_or_default()));
+    report.began_with_data = is_restored;
     let is_due = job.polled_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL_MS);
     let Some(address) = job.address.as_ref().filter(|_| is_due) else { return };
     job.polled_at = Some(now);

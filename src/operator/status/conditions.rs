@@ -11,11 +11,12 @@ use quorate_plan::report::{NodeHealth, ProblemKind as Kind, ProblemView, Report}
 use super::{Blocked, ClusterStatus, Phase, to_kubernetes_time};
 
 /// The problems that make a cluster `Degraded` without blocking it, the most important one first.
-const DEGRADING: [Kind; 9] = [
+const DEGRADING: [Kind; 10] = [
     Kind::TwoBudgets,
     Kind::TwoOperators,
     Kind::Refused,
     Kind::Failing,
+    Kind::FoundedEmpty,
     Kind::Certificates,
     Kind::OtherVersion,
     Kind::OnlyCopy,

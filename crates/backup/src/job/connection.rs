@@ -59,6 +59,8 @@ impl Interruption {
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) endpoint: String,
+    /// Whether the member says that its cluster is or was a standby.
+    pub(super) has_source: bool,
     watch: Watch,
     /// The events after the position that arrived together with the compared ones.
     unread: Vec<WatchEvent>,
@@ -73,13 +75,15 @@ impl Connection {
     ) -> Result<Connection, Interruption> {
         let (endpoint, status) = source.best_member()?;
         check_status(&status, cluster, position)?;
+        let has_source =
+            status.store.moves.as_ref().is_some_and(|it| it.is_standby() || it.source.is_some());
         // The first revision of the watch is never used. If it is the compacted one, older
         // versions of etcd leave out its deletions.
         let mut start = position.revision.saturating_sub(COMPARED_REVISIONS).max(1);
         'watch: loop {
             let watch = block_on(source.client.watch_all(&endpoint, start))?;
             let mut connection =
-                Connection { endpoint: endpoint.clone(), watch, unread: Vec::new() };
+                Connection { endpoint: endpoint.clone(), has_source, watch, unread: Vec::new() };
             let (mut compared, mut crc) = (start, 0);
             while compared < position.revision {
                 let events = match connection.receive(STALL_TIMEOUT)? {

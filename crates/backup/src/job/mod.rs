@@ -12,6 +12,7 @@ mod attempts;
 mod claim;
 mod collector;
 mod connection;
+mod former;
 mod listing_check;
 mod retention;
 mod scheduled;

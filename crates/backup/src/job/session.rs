@@ -13,7 +13,7 @@ use super::claim::Claim;
 use super::collector::Collector;
 use super::connection::{Connection, Divergence, Interruption};
 use super::uploader::Batch;
-use super::{Job, scheduled, start, uploader};
+use super::{Job, former, scheduled, start, uploader};
 use crate::archive::{Head, HistoryStart, Object, Position};
 use crate::setting::STORE;
 use crate::{BackupError, Catalog, Gap, Result, Timeline, block_on};
@@ -23,6 +23,8 @@ pub(super) struct Session {
     pub(super) job: Arc<Job>,
     pub(super) claim: Claim,
     pub(super) timeline: Timeline,
+    /// Whether the cluster is or was a standby, and so has not begun empty.
+    pub(super) has_source: bool,
     pub(super) head: Mutex<Head>,
     /// All changes after this revision are stored, up to the position in the head.
     pub(super) unbroken_from: Mutex<i64>,
@@ -53,6 +55,7 @@ impl Session {
             .renew_during(job, || choose_timeline(job, cluster, ended))
             .inspect_err(|_| drop(claim.release(&job.archive)))?;
         let session = Session {
+            has_source: connection.has_source,
             job: Arc::clone(job),
             claim,
             timeline,
@@ -73,6 +76,7 @@ impl Session {
     /// the reason in the last case.
     pub(super) fn run(self: Arc<Self>, connection: Connection) -> Result<Option<Divergence>> {
         self.job.reset_state();
+        former::watch(&self);
         self.publish_state();
         let uploader = self.spawn(uploader::run);
         // These two are not waited for. They store nothing new once the session is over.

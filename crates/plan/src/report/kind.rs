@@ -109,6 +109,7 @@ kinds! {
     AuthNotApplied: Error, "Users and roles are not applied", "auth.md#in-the-spec";
     BackupFailing: Error, "The backups fail", "runbooks.md#quoratebackupfailing";
     BackupWarning: Warning, "The backups need a look", "runbooks.md#quoratebackupfailing";
+    FoundedEmpty: Error, "The cluster began empty beside former backups", "recover.md#an-empty-cluster-beside-former-backups";
     FormerBackups: Error, "The bootstrap would leave backups behind", "recover.md#a-bootstrap-beside-former-backups";
     BackupStoreUnread: Error, "The bootstrap waits for the store of the backups", "recover.md#a-bootstrap-beside-former-backups";
     Standby: Error, "The move from the source needs you", "runbooks.md#quoratestandbyproblem";
@@ -206,12 +207,12 @@ impl ProblemKind {
     /// other kinds have alerts of their own, or need none.
     pub fn blocks(self) -> bool {
         use ProblemKind::{
-            AuthNotApplied, BackupStoreUnread, FormerBackups, MemberNeverStarted, NameTaken,
-            NoPlaceForSuccessor, OtherCluster, SpecRefused, TwoClusters, UpkeepMissing,
+            AuthNotApplied, BackupStoreUnread, FormerBackups, FoundedEmpty, MemberNeverStarted,
+            NameTaken, NoPlaceForSuccessor, OtherCluster, SpecRefused, TwoClusters, UpkeepMissing,
         };
         self.is_obstacle()
             || matches!(self, SpecRefused | NoPlaceForSuccessor | NameTaken | AuthNotApplied)
-            || matches!(self, FormerBackups | BackupStoreUnread)
+            || matches!(self, FoundedEmpty | FormerBackups | BackupStoreUnread)
             || matches!(self, MemberNeverStarted | OtherCluster | TwoClusters | UpkeepMissing)
     }
 }

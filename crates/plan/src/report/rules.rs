@@ -231,13 +231,16 @@ fn backups(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
 /// The problems of one backup job.
 pub(super) fn backup_problems(status: &BackupStatus) -> Vec<Problem> {
     let log = || Remedy::run("the job's log has more", Command::BackupLog);
+    let founded_empty = status.founded_empty.iter().map(|text| {
+        Problem::new(ProblemKind::FoundedEmpty, text).remedy(Remedy::edit_spec("change the spec"))
+    });
     let failure = status.fault().map(|fault| match fault.fix {
         Some(_) => Problem::of_fault(ProblemKind::BackupFailing, &fault),
         None => Problem::of_fault(ProblemKind::BackupFailing, &fault).remedy(log()),
     });
     let warning = status.warning.iter();
     let warning = warning.map(|text| Problem::new(ProblemKind::BackupWarning, text).remedy(log()));
-    failure.into_iter().chain(warning).collect()
+    founded_empty.chain(failure).chain(warning).collect()
 }
 
 fn pause(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {

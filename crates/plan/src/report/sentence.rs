@@ -51,10 +51,18 @@ pub(super) fn first_line(
         }
         _ => {}
     }
-    if facts.is_paused {
+    let has = |kind| problems.iter().any(|it| it.kind == kind);
+    if has(ProblemKind::FoundedEmpty) {
+        line += " It was bootstrapped empty, although earlier backups exist.";
+    } else if facts.is_paused {
         line += " It is paused.";
     }
-    let is_told = |kind| matches!(kind, ProblemKind::Paused | ProblemKind::MembersStalled);
+    let is_told = |kind| {
+        matches!(
+            kind,
+            ProblemKind::FoundedEmpty | ProblemKind::Paused | ProblemKind::MembersStalled
+        )
+    };
     let worst = problems.iter().find(|it| it.severity > Severity::Warning && !is_told(it.kind));
     match worst.filter(|_| health == ClusterHealth::Degraded) {
         Some(Problem { kind, cause, .. }) => {
