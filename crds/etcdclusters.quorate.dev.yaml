@@ -1773,6 +1773,9 @@ spec:
                     required:
                     - cause
                     type: object
+                  foundedEmpty:
+                    description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them.
+                    type: string
                   lastDrill:
                     description: The last drill.
                     properties:

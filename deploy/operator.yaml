@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 d7623e9b334730e1affbb8d57135d91f20c544436b7bbc4d01182617caaeda80
-# content: sha256 61a3d918b0ba682999f03789a44c9dcb1122744f9e526833e5761529d7ca2689
+# inputs: sha256 4d062ade04b974b5e247c1f797cdf48a59b3ab908e12a00dd7cc4441c7b571be
+# content: sha256 94d21538632eb16fc0ee3764fb2bb1ad428ea5edf083198fabd731ad083d4276
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1875,6 +1875,9 @@ spec:
                     required:
                     - cause
                     type: object
+                  foundedEmpty:
+                    description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them.
+                    type: string
                   lastDrill:
                     description: The last drill.
                     properties:
