@@ -21,8 +21,16 @@ on_embedded![
 ];
 
 /// The beginnings of the names in a home without TLS, users and backups, whose files are those of one machine.
-const FILES: [&str; 7] =
-    ["cluster.json", "etcd", "host.json", "spec.yaml", "steps.json", "up.json", "up.lock"];
+const FILES: [&str; 8] = [
+    ".gitignore",
+    "cluster.json",
+    "etcd",
+    "host.json",
+    "spec.yaml",
+    "steps.json",
+    "up.json",
+    "up.lock",
+];
 /// An agent that hangs is reported after 75 s at the latest.
 const PATIENCE: Duration = Duration::from_secs(150);
 

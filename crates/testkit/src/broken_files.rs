@@ -56,7 +56,7 @@ pub fn assert_all_named(home: &Path, rows: &[&str]) {
     for entry in fs::read_dir(home).expect("the home exists").flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         assert!(
-            rows.iter().any(|it| name.trim_start_matches('.').starts_with(it)),
+            rows.iter().any(|row| name == *row || name.trim_start_matches('.').starts_with(row)),
             "{name} has no row"
         );
     }
