@@ -87,6 +87,6 @@ mod tests {
             assert_eq!(succeed(next).spec, in_force);
             assert_eq!(succeed(next).kept_sections, [kept]);
         }
-        assert_eq!(succeed("backup: {enabled: false}").spec, file(""));
+        assert_eq!(succeed("backup: {enabled: false}").spec.spec.backup, None);
     }
 }

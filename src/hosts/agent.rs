@@ -412,8 +412,8 @@ impl Agent {
         let is_own = mark.read().is_ok_and(|it| it.is_none_or(|id| id == self.stored_host.host_id));
         (!is_own).then(|| {
             format!(
-                "its data is missing from {home}: mount its disk, or, for a new and empty cluster, \
-                 delete {}",
+                "its data is missing from {home}: mount its disk, or, for a restore or a new and \
+                 empty cluster, delete {} (docs/recover.md#if-no-host-has-its-home)",
                 mark.path().display()
             )
         })

@@ -68,6 +68,7 @@ impl HostSpec {
             tls: given.tls,
             auth: given.auth,
             backup: given.backup,
+            idle_encryption: given.idle_encryption,
             restore: given.restore,
             standby: given.standby,
             maintenance: given.maintenance,

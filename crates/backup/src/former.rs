@@ -143,7 +143,8 @@ fn describe_objection(bootstrap: &Bootstrap, newer: &[Extent]) -> Option<String>
 
     Some(format!(
         "the store has backups of {name} {which} ({timelines}). To get that data back, write \
-         spec.restore with from.cluster: \"{cluster}\" and from.timeline: {number}. To go on without \
+         spec.restore with from.cluster: \"{cluster}\" and from.timeline: {number}, with from.store as in \
+         spec.backup, and with its key as from.identityFile or from.identitySecret. To go on without \
          it, write spec.backup.acknowledgeFormer: \"{newest}\". If it is another cluster's, give this \
          one another name or store",
         name = bootstrap.name,

@@ -18,6 +18,7 @@ impl ClusterSpec {
     pub fn differences(&self, new: &ClusterSpec) -> Vec<String> {
         let [old, new] = [self, new].map(|spec| {
             let mut fields = BTreeMap::new();
+            let spec = ClusterSpec { idle_encryption: None, ..spec.clone() };
             flatten("spec", &serde_json::to_value(spec).unwrap_or_default(), &mut fields);
             fields
         });
@@ -66,7 +67,11 @@ impl ClusterSpec {
                     "older backups may be deleted, because spec.backup.keep changes",
                 );
                 add(
-                    old.encryption != new.encryption,
+                    old.is_encrypted() && !new.is_encrypted(),
+                    "the backups are no longer encrypted",
+                );
+                add(
+                    old.is_encrypted() && new.is_encrypted() && old.encryption != new.encryption,
                     "the encryption of the backups changes; keep the former key for the earlier ones",
                 );
             }
@@ -97,7 +102,7 @@ impl ClusterSpec {
                 add(true, "users and roles stay as they are, and are no longer managed");
             }
             (old, Some(new)) => {
-                losses.extend(old.clone().unwrap_or_default().losses(new, old.is_some()));
+                losses.extend(old.clone().unwrap_or_default().losses(new));
             }
             (None, None) => {}
         }
@@ -111,11 +116,12 @@ impl ClusterSpec {
 }
 
 impl AuthSpec {
-    fn losses(&self, new: &AuthSpec, was_managed: bool) -> Vec<String> {
+    fn losses(&self, new: &AuthSpec) -> Vec<String> {
         let users = |it: &AuthSpec| it.users.iter().map(|it| it.name.clone()).collect();
         let roles = |it: &AuthSpec| it.roles.iter().map(|it| it.name.clone()).collect();
         let mut losses = Vec::new();
-        if was_managed && self.is_enabled() && !new.is_enabled() {
+        // Without a former section, authentication may have stayed on, or was enabled by hand.
+        if self.is_enabled() && !new.is_enabled() {
             losses.push(
                 "authentication is turned off, so everybody who can connect has full access"
                     .to_owned(),
@@ -241,6 +247,11 @@ mod tests {
             ("tls: {}", "", "TLS gets weaker"),
             ("auth: {}", "", "no longer managed"),
             ("auth: {}", "auth: {enabled: false}", "authentication is turned off"),
+            (
+                "backup: {store: {path: /b}, encryption: {identityFile: /k}}",
+                "backup: {store: {path: /b}, encryption: {enabled: false}}",
+                "no longer encrypted",
+            ),
             ("auth: {}", "auth: {prune: true}", "does not name are deleted"),
             ("auth: {users: [{name: billing}]}", "auth: {}", "the user billing is deleted"),
             ("auth: {roles: [{name: app}]}", "auth: {}", "the role app is deleted"),
@@ -263,5 +274,8 @@ mod tests {
             assert!(losses.len() == 1 && losses[0].contains(loss), "{loss}: {losses:?}");
             assert_eq!(new.losses(&old), [""; 0], "{loss}");
         }
+
+        let after_no_section = spec("{}").losses(&spec("{auth: {enabled: false}}"));
+        assert!(after_no_section[0].contains("authentication is turned off"));
     }
 }

@@ -147,7 +147,8 @@ impl ExternalSpec {
 
 /// Refuses what agents could follow only by changing members, so that nobody counts on it.
 fn check_other_fields(spec: &ClusterSpec) -> CheckResult {
-    let fields = serde_json::to_value(spec).unwrap_or_default();
+    let written = ClusterSpec { idle_encryption: None, ..spec.clone() };
+    let fields = serde_json::to_value(written).unwrap_or_default();
     let mut names = fields.as_object().into_iter().flat_map(serde_json::Map::keys);
     let other = names.find(|it| *it != "external" && !FIELDS_BESIDE.contains(&it.as_str()));
     let maintenance = spec.maintenance.clone().unwrap_or_default();

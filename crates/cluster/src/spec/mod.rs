@@ -230,6 +230,11 @@ pub struct ClusterSpec {
     /// Continuous backups. Default: those in force, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
+    /// The encryption of backups that were ended, which they get again when they go on. Only a spec in
+    /// force has this, so it is not part of the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub idle_encryption: Option<EncryptionSpec>,
     /// The backup or snapshot file from which the cluster is bootstrapped. After the bootstrap it
     /// has no effect, and can only be left out. Default: the cluster is bootstrapped empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]

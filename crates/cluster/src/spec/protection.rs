@@ -12,7 +12,9 @@ impl ClusterSpec {
     #[must_use]
     pub fn succeeding(&self, in_force: Option<&ClusterSpec>) -> ClusterSpec {
         let mut next = in_force.map_or_else(|| self.clone(), |former| self.keeping(former));
-        next.backup.take_if(|backup| !backup.is_enabled());
+        if let Some(ended) = next.backup.take_if(|backup| !backup.is_enabled()) {
+            next.idle_encryption = ended.encryption.filter(EncryptionSpec::is_enabled);
+        }
         next.network_policy.take_if(|policy| policy.enabled == Some(false));
         next
     }
@@ -28,8 +30,9 @@ impl ClusterSpec {
         }
         next.network_policy = next.network_policy.or_else(|| in_force.network_policy.clone());
         next.backup = next.backup.or_else(|| in_force.backup.clone());
-        if let Some((backup, former)) = next.backup.as_mut().zip(in_force.backup.as_ref()) {
-            backup.keep_encryption_of(former);
+        match &mut next.backup {
+            Some(backup) => backup.keep_encryption_of(in_force),
+            None => next.idle_encryption.clone_from(&in_force.idle_encryption),
         }
         next
     }
@@ -109,9 +112,15 @@ impl BackupSpec {
     }
 
     /// A key stays in any store. The decision to have none was made for one store, and ends with it.
-    fn keep_encryption_of(&mut self, former: &BackupSpec) {
-        if self.encryption.is_none() && (former.is_encrypted() || former.store == self.store) {
-            self.encryption.clone_from(&former.encryption);
+    fn keep_encryption_of(&mut self, in_force: &ClusterSpec) {
+        let kept = match &in_force.backup {
+            Some(former) if former.is_encrypted() || former.store == self.store => {
+                &former.encryption
+            }
+            _ => &in_force.idle_encryption,
+        };
+        if self.encryption.is_none() {
+            self.encryption.clone_from(kept);
         }
     }
 }
@@ -166,12 +175,27 @@ mod tests {
     fn a_written_value_ends_it_for_good() {
         let in_force = spec(&format!("networkPolicy: {{}}, {}", backups("a", KEY)));
         let ended = spec("networkPolicy: {enabled: false}, backup: {enabled: false}");
-        assert_eq!(ended.succeeding(Some(&in_force)), spec(""));
+        let next = ended.succeeding(Some(&in_force));
+        assert!(next.backup.is_none() && next.network_policy.is_none());
         assert_eq!(ended.succeeding(None), spec(""));
 
         let plain = spec(&backups("a", NO_KEY)).succeeding(Some(&in_force));
         assert!(!plain.backup.as_ref().unwrap().is_encrypted());
         assert_eq!(spec(&backups("a", "")).succeeding(Some(&plain)), plain);
+    }
+
+    #[test]
+    fn backups_that_are_ended_and_go_on_later_have_their_key_again() {
+        let encrypted = spec(&backups("a", KEY));
+        let mut in_force = encrypted.clone();
+        for fields in ["backup: {enabled: false}", "backup: {enabled: false}", ""] {
+            in_force = spec(fields).succeeding(Some(&in_force));
+            assert_eq!(in_force.backup, None);
+        }
+
+        assert_eq!(spec(&backups("a", "")).succeeding(Some(&in_force)), encrypted);
+        let plain = spec(&backups("a", NO_KEY));
+        assert_eq!(plain.succeeding(Some(&in_force)), plain);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use quorate_cluster::tls::TlsMode;
 
 use super::facts::Situation;
-use super::{Problem, ProblemKind, Remedy};
+use super::{Platform, Problem, ProblemKind, Remedy};
 
 /// A cluster from before the safe defaults serves strangers, and nobody has said that it should.
 pub(super) fn open_cluster(situation: Situation<'_>) -> Vec<Problem> {
@@ -16,8 +16,15 @@ pub(super) fn open_cluster(situation: Situation<'_>) -> Vec<Problem> {
     }
 
     let cause = "whoever reaches its client ports is served in plain text, without a certificate";
-    let close = "write spec.tls.client.mode: Preferred, give the clients certificates, and then \
-                 change it to Required";
+    let first = if matches!(facts.platform, Platform::Hosts(_)) {
+        "run `quorate create-ca`, copy its file to every host, "
+    } else {
+        ""
+    };
+    let close = format!(
+        "{first}write spec.tls.client.mode: Preferred, give the clients certificates, and then change \
+         it to Required"
+    );
     let accept = if stage.is_some() {
         "or accept this by leaving it at Preferred"
     } else {
