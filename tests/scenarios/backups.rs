@@ -310,6 +310,8 @@ fn after_a_lost_home_the_same_file_serves_neither_an_empty_nor_an_old_state() {
     cluster.answered();
     assert_eq!(value(), Some(b"early".to_vec()));
     assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, 2);
+    // The first timeline ends at revision 3, which must not be taken for the end of this one.
+    cluster.etcdctl_says(3, &["put", "k", "restored"]);
     let second = write_and_lose_home("second");
 
     // The restore was left in the file.

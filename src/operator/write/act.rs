@@ -74,9 +74,11 @@ pub(crate) async fn change_nodes(
 ) -> Result<Outcome, PodsError> {
     match plan.step {
         Step::Found { nodes, founding } => {
-            found_cluster(cluster, memory, reader, writer, plan, nodes, *founding).await
+            Box::pin(found_cluster(cluster, memory, reader, writer, plan, nodes, *founding)).await
         }
-        Step::Start { nodes } => start_nodes(cluster, memory, reader, writer, plan, nodes).await,
+        Step::Start { nodes } => {
+            Box::pin(start_nodes(cluster, memory, reader, writer, plan, nodes)).await
+        }
         Step::Stop { node, member, why } => {
             Box::pin(stop_node(cluster, memory, reader, writer, plan, node, (*member, *why))).await
         }
