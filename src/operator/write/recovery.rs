@@ -52,7 +52,7 @@ pub(crate) async fn follow_recovery(
     let Some(request) = request else { return Ok(false) };
     let is_ended = match check_request(cluster, &memory.outage, plan, &request) {
         Ok(Some(recovery)) => {
-            if !end_founding(cluster, memory, writer, recovery).await? {
+            if !Box::pin(end_founding(cluster, memory, writer, recovery)).await? {
                 return Ok(true);
             }
             true
