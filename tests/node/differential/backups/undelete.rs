@@ -123,7 +123,15 @@ async fn delete_and_undelete(engine: Engine) {
     backups.expect(&format!("{get} --controller-manager-stopped"), 0, "Wrote 1 of 1");
     job.stop();
 
-    // This user could write the first key, but not the others.
+    enable_auth_with_a_limited_user(&live);
+    let pinned = format!("{undelete} --put --timeline=1 --at={before}");
+    backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
+    backups.expect(&format!("{get} --user=app:secret"), 1, "all rights; name a --user");
+    backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
+}
+
+/// The user app could write the first key, but not the others.
+fn enable_auth_with_a_limited_user(live: &Member) {
     for command in [
         "user add root:secret",
         "user add app:secret",
@@ -135,12 +143,8 @@ async fn delete_and_undelete(engine: Engine) {
         "role grant-permission app write /app/owner",
         "auth enable",
     ] {
-        etcdctl(&live, command);
+        etcdctl(live, command);
     }
-    let pinned = format!("{undelete} --put --timeline=1 --at={before}");
-    backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
-    backups.expect(&format!("{get} --user=app:secret"), 1, "all rights; name a --user");
-    backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
 }
 
 /// A new key interrupts a deletion. Its first key is too large for the transaction that writes it back.
