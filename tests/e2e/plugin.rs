@@ -142,7 +142,7 @@ async fn each_command_does_in_kubernetes_what_the_manual_says() {
         create_key(it, "key").await;
         make_with_backups(it, create_claim(it, "1Gi").await).await;
         it.settles(3, seconds(120)).await;
-        etcdctl(it, &HISTORY.map(|it| it.0));
+        etcdctl(it, &HISTORY.map(|(command, _)| command));
         let dir = tempfile::tempdir().unwrap();
         check_column(&Reach {
             column: "Kubernetes",

@@ -12,7 +12,7 @@ use crate::{Archive, BackupError, ClusterName, Result, Timeline, format_time, jo
 /// How many timelines a refusal lists. The newest may only be that of another mistake.
 const MAX_LISTED: usize = 4;
 /// The revision of a cluster that has never had a key.
-const EMPTY_REVISION: i64 = 1;
+pub(crate) const EMPTY_REVISION: i64 = 1;
 
 /// A bootstrap that is about to begin.
 #[derive(Clone, Debug)]

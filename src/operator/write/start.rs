@@ -89,17 +89,9 @@ pub(crate) async fn found_cluster(
         cluster.draft_places.remove(node);
         let config = founding_config(cluster, wanted, &founding, node);
         let start = PodStart { founding: Some(founding.id), is_first: true, ..PodStart::default() };
-        if let Err(error) = Box::pin(create_node_objects(
-            cluster,
-            memory,
-            reader,
-            writer,
-            node,
-            (config, start),
-            plan.raw,
-        ))
-        .await
-        {
+        let creation =
+            create_node_objects(cluster, memory, reader, writer, node, (config, start), plan.raw);
+        if let Err(error) = Box::pin(creation).await {
             first_error.get_or_insert(error);
         }
     }
@@ -203,17 +195,9 @@ pub(crate) async fn start_nodes(
                 PodStart { founding, member: Some(*member), replaces, is_learner, is_first: false },
             )
         };
-        match Box::pin(create_node_objects(
-            cluster,
-            memory,
-            reader,
-            writer,
-            node,
-            (config, start),
-            plan.raw,
-        ))
-        .await
-        {
+        let creation =
+            create_node_objects(cluster, memory, reader, writer, node, (config, start), plan.raw);
+        match Box::pin(creation).await {
             Ok(true) => outcome = Outcome::Done,
             Ok(false) => {}
             Err(error) => {

@@ -13,6 +13,7 @@ use super::Job;
 use super::claim::Claim;
 use super::session::Session;
 use crate::archive::{Head, HistoryStart};
+use crate::former::EMPTY_REVISION;
 use crate::{BackupError, FormerBackups, Result};
 
 /// The pause before the second search. It doubles up to the maximum.
@@ -106,12 +107,11 @@ impl Search {
                 break;
             }
 
-            // A cluster at revision 1 has never had a key.
-            let last = catalog.ranges().pop().filter(|it| it.last_revision > 1);
-            self.found.extend(last.map(|it| FormerBackups {
+            let last = catalog.ranges().pop().filter(|range| range.last_revision > EMPTY_REVISION);
+            self.found.extend(last.map(|range| FormerBackups {
                 timeline,
-                revision: it.last_revision,
-                until: it.until,
+                revision: range.last_revision,
+                until: range.until,
             }));
             if self.found.len() == enough {
                 break;

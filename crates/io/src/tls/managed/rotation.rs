@@ -183,7 +183,7 @@ pub fn reconcile(
             check_external(stored, given, request, now, |bundle, purpose| {
                 let leaf = checked_leaf(bundle, purpose, request, now)?;
                 let rules = request.peer_rules.as_ref().filter(|_| *purpose == Purpose::Peer);
-                rules.map_or(Ok(()), |it| leaf.check_peer_rules(it)).map(|()| leaf)
+                rules.map_or(Ok(()), |rules| leaf.check_peer_rules(rules)).map(|()| leaf)
             })?
         }
         Issuer::Stored => Offer { cas: stored.trusted_cas(), ..Offer::default() },
