@@ -12,13 +12,14 @@ use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_cluster::auth::ROOT;
 use quorate_cluster::tls::CA_FILE;
+use quorate_cluster::with_causes;
 use quorate_io::tls::managed::{BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::members::serves_tls;
 use super::{BadInput, Cluster, Home, Intent, Members, Resource, Result, bail, causing};
 use crate::local::auth::read_password;
-use crate::local::{last_spec, with_causes};
+use crate::local::last_spec;
 
 /// Each of etcdctl's flags for TLS, with its file in a bundle.
 const TLS_FLAGS: [(&str, &str); 3] =

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::Client;
-use quorate_cluster::ClusterId;
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
+use quorate_cluster::{ClusterId, with_causes};
 use quorate_io::tls::Tls;
 use tokio::process::Child;
 
@@ -109,11 +109,10 @@ impl Resource {
         });
         let (mut endpoints, mut tunnels) = (Vec::new(), Vec::new());
         for (name, tunnel) in join_all(openings).await {
-            let url =
-                tunnel.map_err(|it| crate::local::with_causes(&it)).map(|(address, process)| {
-                    tunnels.push(process);
-                    with_scheme(&address, has_tls)
-                });
+            let url = tunnel.map_err(|error| with_causes(&error)).map(|(address, process)| {
+                tunnels.push(process);
+                with_scheme(&address, has_tls)
+            });
             endpoints.push(Endpoint { name, url });
         }
         if endpoints.is_empty() {

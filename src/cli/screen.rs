@@ -11,7 +11,7 @@ use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsMode;
-use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
+use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted, with_causes};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::BundleName;
 use quorate_plan::Step;
@@ -25,7 +25,6 @@ use crate::access::{MemberView, member_views};
 use crate::local::home::ClusterHome;
 use crate::local::run::Event;
 use crate::local::tls_files::etcdctl_variables;
-use crate::local::with_causes;
 
 /// Prints events, and draws the table of the members.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use quorate_client::{Client, ClientError, Status};
 use quorate_cluster::{
-    CallRefusal, ClusterId, Member, MemberId, MemberList, ReadResult, RefusalKind, Role,
+    CallRefusal, ClusterId, Member, MemberId, MemberList, ReadResult, RefusalKind, Role, root_cause,
 };
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 
@@ -56,14 +56,7 @@ impl Failure {
             }
             (_, ClientError::Timeout { .. }) => (FailureKind::Hung, "no answer in time".to_owned()),
             (_, ClientError::Unreachable { source, .. }) => {
-                let causes =
-                    std::iter::successors(Some(&**source as &dyn std::error::Error), |it| {
-                        it.source()
-                    });
-                (
-                    FailureKind::Unreachable,
-                    causes.last().map(ToString::to_string).unwrap_or_default(),
-                )
+                (FailureKind::Unreachable, root_cause(&**source))
             }
             (_, ClientError::Refused { why, .. }) => (FailureKind::Hung, why.to_string()),
             _ => (FailureKind::NotEtcd, "what listens there does not answer as etcd".to_owned()),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_client::round_trip;
-use quorate_cluster::{MemberId, NodeName, Process, ReadResult, Timestamp};
+use quorate_cluster::{MemberId, NodeName, Process, ReadResult, Timestamp, with_causes};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome, User};
@@ -202,7 +202,7 @@ impl Agent {
         self.renew_certificates();
         self.problems = Vec::from_iter(self.server.follow(&self.observer, &self.options.metrics));
         let shared = self.local.refresh_shared_files(&self.observer.spec().wanted);
-        self.problems.extend(shared.err().map(|it| HostError::from(it).with_cause()));
+        self.problems.extend(shared.err().map(|error| with_causes(&error)));
         self.problems.extend(self.check_user_change());
         self.note_installed_programs();
         let observation = self.observer.observe().await?;
@@ -220,7 +220,7 @@ impl Agent {
         self.note_answering_nodes(survey).await;
         Box::pin(self.follow_engine_change(survey)).await;
         let adopted = self.follow_adoption().await;
-        self.problems.extend(adopted.err().map(|it| it.with_cause()));
+        self.problems.extend(adopted.err().map(|error| with_causes(&error)));
         self.lockout = match &survey.members {
             ReadResult::Refused(why) => Some(why.to_string()),
             ReadResult::Known(_) | ReadResult::Unknown(_) => None,
@@ -232,7 +232,7 @@ impl Agent {
         }
         if observation.is_founded() && !survey.own_nodes.is_empty() {
             let written = self.options.mark.write(self.observer.host.host_id);
-            self.problems.extend(written.err().map(|it| HostError::from(it).with_cause()));
+            self.problems.extend(written.err().map(|error| with_causes(&error)));
         }
         let only_indexes_changed = self.observer.host.without_indexes()
             == self.stored_host.without_indexes()
@@ -241,7 +241,7 @@ impl Agent {
         if !(only_indexes_changed && may_wait)
             && let Err(error) = self.persist()
         {
-            self.problems.push(error.with_cause());
+            self.problems.push(with_causes(&error));
         } else if self.lockout.is_none() {
             // An agent that cannot write its home or call the members cannot repair them, so another
             // one has to lead.

@@ -50,7 +50,6 @@ mod tls;
 mod turn;
 mod user_change;
 
-use std::error::Error as _;
 use std::path::PathBuf;
 
 pub(crate) use adoption::{KubeadmMove, read_kubeadm_manifest};
@@ -119,12 +118,5 @@ pub enum HostError {
 impl From<HostError> for RunError {
     fn from(error: HostError) -> RunError {
         RunError::Other(error.into())
-    }
-}
-
-impl HostError {
-    /// The error and its direct cause, as one line.
-    fn with_cause(&self) -> String {
-        self.source().map_or_else(|| self.to_string(), |cause| format!("{self}: {cause}"))
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_cluster::{Timestamp, Wanted};
+use quorate_cluster::{Timestamp, Wanted, with_causes};
 use quorate_io::StopSignals;
 use quorate_node::home::User;
 use quorate_plan::Step;
@@ -20,7 +20,6 @@ use crate::local::run::{Emit, End, Event, Platform, Run, pause_after, write_home
 use crate::local::tls_files::shared_ca_path;
 use crate::local::{
     HOST_HOMES_DIR, LocalExecutor, RunError, checks, home_hints, last_spec, shared_files,
-    with_causes,
 };
 
 /// How long an agent waits for a home that this host has had, before it creates a new one. Its disk

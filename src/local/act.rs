@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::{
     Disk, Exit, ExitKind, Founding, FoundingId, Member, MemberId, NodeName, Observed, Process,
-    Role, Timestamp, Wanted, render,
+    Role, Timestamp, Wanted, render, with_causes,
 };
 use quorate_node::home::{NodeHome, User};
 use quorate_plan::{StartNode, Step, StopReason};
@@ -24,7 +24,7 @@ use quorate_reconcile::{Outcome, test_abort};
 
 use super::process::{self, ExpectedIds};
 use super::shared_files::CREDENTIALS_SETTING;
-use super::{Engine, LocalError, LocalExecutor, change_trial, member_user, network, with_causes};
+use super::{Engine, LocalError, LocalExecutor, change_trial, member_user, network};
 
 /// The longest pause between two starts of a node that keeps ending. The pause begins at 250 ms and
 /// doubles with each start; it begins at 250 ms again once the last start was more than twice

@@ -11,13 +11,13 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_cluster::Timestamp;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::backup_job::ClusterName;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::{Timestamp, with_causes};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, CERTIFICATE_FILE};
 use quorate_node::home::{LogFile, ProcessRef, create_dirs};
@@ -210,8 +210,7 @@ impl LocalExecutor {
         });
         report.began_with_data = began_with_data;
         if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
-            let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
-            report.fail(format!("{error}{}", cause.unwrap_or_default()));
+            report.fail(with_causes(&error));
         }
         if let Some((job, backup)) = self.backup.running.as_ref().zip(backup)
             && report.poll(&job.page.to_string(), backup, false).await

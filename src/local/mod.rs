@@ -64,7 +64,7 @@ use quorate_reconcile::history::ObservationHistory;
 use quorate_reconcile::membership;
 pub use restore::{LocalRecoveryRequest, Remains, SALVAGE_REPORT_FILE};
 pub(crate) use run::stop::member_id_of;
-pub(crate) use run_error::{BadInput, RunError, with_causes};
+pub(crate) use run_error::{BadInput, RunError};
 pub use turn::LocalTurn;
 pub(super) use unreported_exits::UnreportedExits;
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use quorate_cluster::{FoundingId, MemberId, Process};
+use quorate_cluster::{FoundingId, MemberId, Process, with_causes};
 use quorate_node::home::{HomeError, NodeHome, NodePhase, NodeState, ProcessRef, User};
 use quorate_node::notify;
 use rustix::process::Signal;
@@ -101,12 +101,7 @@ fn find_service_process(home: &NodeHome) -> Result<Option<ProcessRef>, HomeError
 }
 
 fn unknown_process(error: &dyn std::error::Error) -> Process {
-    let mut text = error.to_string();
-    if let Some(source) = error.source() {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-    }
-    Process::Unknown(text)
+    Process::Unknown(with_causes(error))
 }
 
 /// Starts `quorate node` with exactly the `ETCD_*` variables of `environment`, as `user` if there

@@ -34,9 +34,3 @@ pub(crate) enum RunError {
     #[error(transparent)]
     Other(Box<dyn Error + Send + Sync>),
 }
-
-/// The error and all of its causes, as one line.
-pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |&it| it.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}

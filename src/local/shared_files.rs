@@ -248,7 +248,7 @@ mod tests {
         let own = source.metadata().unwrap();
         let copy = || home.copy_credentials(source, User { id: own.uid(), group_id: own.gid() });
         let copied = |name| home.credentials_copy_dir().join(name);
-        assert!(copy().is_err_and(|it| crate::local::with_causes(&it).contains("has none of")));
+        assert!(copy().is_err_and(|it| quorate_cluster::with_causes(&it).contains("has none of")));
 
         for name in ["tls.key", "password", "ca.key"] {
             fs::write(source.join(name), "first").unwrap();

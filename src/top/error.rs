@@ -1,10 +1,10 @@
 //! Why no report can be made.
 
-use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
 use quorate_client::ClientError;
+use quorate_cluster::with_root_cause;
 use quorate_engine::snapshot_file::FileError;
 
 /// Each message is complete, with its cause and with what to do.
@@ -26,7 +26,7 @@ pub(crate) enum TopError {
     NoRoom { dir: PathBuf, needed_bytes: u64, free_bytes: u64 },
     #[error("cannot write to {}: {}; name another directory with --scratch-dir", .0.display(), .1.kind())]
     Scratch(PathBuf, io::Error),
-    #[error("cannot download a snapshot: {}; try again, or name another member with --endpoints", describe(.0))]
+    #[error("cannot download a snapshot: {}; try again, or name another member with --endpoints", with_root_cause(.0))]
     Download(ClientError),
     #[error("the download took longer than --command-timeout; raise it")]
     DownloadTooSlow,
@@ -34,12 +34,4 @@ pub(crate) enum TopError {
         "cannot use the snapshot of {0}: {1}; try again, or name another member with --endpoints"
     )]
     BadSnapshot(String, FileError),
-}
-
-/// An error with only its last cause, because those in between repeat it in tonic's terms.
-pub(super) fn describe(error: &ClientError) -> String {
-    match std::iter::successors(error.source(), |it| (*it).source()).last() {
-        Some(cause) => format!("{error}: {cause}"),
-        None => error.to_string(),
-    }
 }

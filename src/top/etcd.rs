@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use quorate_backup::{Reserve, SparingWriter};
 use quorate_client::{Client, ClientError, Status, Watch, WatchUpdate};
-use quorate_cluster::scratch_reserve_bytes;
+use quorate_cluster::{scratch_reserve_bytes, with_root_cause};
 use quorate_engine::snapshot_file::{Checksum, ChecksumVerifier, FileError};
 use quorate_engine::usage::PrefixSums;
 use tokio::time::timeout;
 
-use super::error::describe;
 use super::file::{Origin, sum_file};
 use super::members::{Mark, Members};
 use super::{OnProgress, Options, Progress, Report, Source, TopError};
@@ -115,7 +114,7 @@ impl EtcdSource {
                     writes = Some(watched);
                     break;
                 }
-                Err(error) => members.all[position].status = Err(describe(&error)),
+                Err(error) => members.all[position].status = Err(with_root_cause(&error)),
             }
         }
 

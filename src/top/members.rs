@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, ClientError, Status};
-use quorate_cluster::{ClusterId, MemberList, Role};
+use quorate_cluster::{ClusterId, MemberList, Role, with_root_cause};
 use quorate_io::clock::{Clock, Moment};
 
-use super::error::{TopError, describe};
+use super::error::TopError;
 use super::names::escape;
 use crate::access::{self, Endpoint};
 
@@ -120,7 +120,8 @@ impl Members {
 
     /// Takes note of a member's answer to a call of `Status`.
     pub(super) fn record(&mut self, position: usize, answer: Result<Status, &ClientError>) {
-        let status = answer.map_err(describe).and_then(|it| self.check_identity(position, it));
+        let status =
+            answer.map_err(with_root_cause).and_then(|it| self.check_identity(position, it));
         self.all[position].status = status;
     }
 
@@ -170,7 +171,7 @@ async fn greet(client: &Client, endpoint: Endpoint) -> (Member, Option<ClientErr
         Err(why) => (Err(why.clone()), None),
         Ok(url) => match client.status(url).await {
             Ok(status) => (Ok(status), None),
-            Err(error) => (Err(describe(&error)), Some(error)),
+            Err(error) => (Err(with_root_cause(&error)), Some(error)),
         },
     };
     (Member { name, url: url.ok(), status }, error)

@@ -1,9 +1,9 @@
 //! The errors of backups.
 
-use std::error::Error;
 use std::io;
 
 use quorate_client::ClientError;
+use quorate_cluster::with_root_cause;
 use quorate_engine::snapshot_file::FileError;
 
 use crate::setting::{STORE, only_with_flags};
@@ -59,13 +59,6 @@ impl From<FileError> for BackupError {
 
 impl From<ClientError> for BackupError {
     fn from(error: ClientError) -> BackupError {
-        BackupError::Cluster(match error.source() {
-            Some(source) => format!("{error}: {}", root_cause(source)),
-            None => error.to_string(),
-        })
+        BackupError::Cluster(with_root_cause(&error))
     }
-}
-
-pub(super) fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
 }

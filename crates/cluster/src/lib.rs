@@ -50,7 +50,8 @@ pub use observed::{
 pub use quorate_types::{
     ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList,
     NodeName, NotAMember, Role, Timestamp, added_member_id, format_duration_nanos,
-    founding_cluster_id, founding_member_id, parse_duration_nanos, quorum, text,
+    founding_cluster_id, founding_member_id, parse_duration_nanos, quorum, root_cause, text,
+    with_causes, with_root_cause,
 };
 pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, ReplaceRequest};
 pub use setting::{

@@ -25,7 +25,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use quorate_client::ClientError;
 use quorate_client::peer::PeerClient;
-use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, FoundingId, MemberId};
+use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, FoundingId, MemberId, root_cause};
 use quorate_engine::platform::sockets;
 use quorate_io::tls::{Listener, PLAIN_TEXT_REFUSAL, Tls};
 use serde::{Deserialize, Serialize};
@@ -289,9 +288,11 @@ fn short_cause(error: &ClientError) -> String {
     match error {
         ClientError::Timeout { .. } => "no answer".to_owned(),
         error => {
-            let cause = std::iter::successors(error.source(), |&it| it.source()).last();
-            let text = cause.map_or_else(|| error.to_string(), ToString::to_string);
-            text.split_once(" (os error").map_or_else(|| text.clone(), |(it, _)| it.to_lowercase())
+            let cause = root_cause(error);
+            match cause.split_once(" (os error") {
+                Some((description, _)) => description.to_lowercase(),
+                None => cause,
+            }
         }
     }
 }

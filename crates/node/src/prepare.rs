@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use quorate_cluster::render::{InitialState, NodeConfig, initial_cluster_from_members};
 use quorate_cluster::{
     ClusterId, Disk, EtcdVersion, ExitKind, FoundingId, Incarnation, Member, MemberId, MemberList,
+    with_causes,
 };
 
 use super::barrier::{self, FoundingPlan, StartRefusal};
@@ -87,14 +88,14 @@ impl From<HomeError> for StartRefusal {
             HomeError::OtherMember { .. } => ExitKind::StaleData,
             _ => ExitKind::Unknown,
         };
-        let cause = std::error::Error::source(&error).map(|s| format!(": {s}")).unwrap_or_default();
+        let cause = with_causes(&error);
         let fix = if error.is_forbidden() {
             let user_id = rustix::process::geteuid().as_raw();
             format!("; the user that runs the node has to own it: chown -R {user_id}")
         } else {
             String::new()
         };
-        StartRefusal { kind, detail: format!("{error}{cause}{fix}") }
+        StartRefusal { kind, detail: format!("{cause}{fix}") }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
-use quorate_cluster::Timestamp;
+use quorate_cluster::{Timestamp, with_causes};
 use quorate_io::clock::Clock;
 use quorate_plan::report::{Problem, TurnFailure};
 
@@ -55,8 +55,7 @@ impl Work {
 pub trait TurnError: Error {
     /// The error as it is reported.
     fn to_failure(&self) -> TurnFailure {
-        let causes = std::iter::successors(self.source(), |it| (*it).source());
-        TurnFailure::Failing(causes.fold(self.to_string(), |text, it| format!("{text}: {it}")))
+        TurnFailure::Failing(with_causes(self))
     }
 
     /// Whether no further turn makes sense, so that the error ends this one without a report.

@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O or reads a clock.
 
+mod causes;
 mod duration;
 mod etcd_ids;
 mod fence;
@@ -11,6 +12,7 @@ mod member;
 pub mod text;
 pub mod tls;
 
+pub use causes::{root_cause, with_causes, with_root_cause};
 pub use duration::{format_duration_nanos, parse_duration_nanos};
 pub use etcd_ids::{added_member_id, founding_cluster_id, founding_member_id};
 pub use fence::Fence;

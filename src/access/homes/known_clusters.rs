@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{Disk, FoundingId};
+use quorate_cluster::{Disk, FoundingId, with_causes};
 
 use super::{HOMES_DIR, ask_for_home, next_command};
 use crate::access::{Progress, Result, refuse};
@@ -154,7 +154,7 @@ fn read_cluster(
         }
         Ok(None) => None,
         Err(error) => {
-            let text = crate::local::with_causes(&error);
+            let text = with_causes(&error);
             Some(from_hint(HomeState::Unreadable(text), running))
         }
     }

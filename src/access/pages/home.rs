@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::Client;
+use quorate_cluster::with_causes;
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::report::{NodeHealth, Platform, shell_word};
 use quorate_plan::{Step, reason_for_step, simulate};
@@ -13,7 +14,6 @@ use crate::access::external::ExternalSource;
 use crate::access::observer::{ClusterState, Observer};
 use crate::access::{HomeReport, Result, refuse};
 use crate::local::home::ClusterHome;
-use crate::local::with_causes;
 
 const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_PLANNED_STEPS: usize = 12;

@@ -9,14 +9,13 @@ use futures_util::{StreamExt, stream};
 use quorate_client::Client;
 use quorate_client::peer::http_get;
 use quorate_cluster::tls::TlsMode;
-use quorate_cluster::{NodeReport, Timestamp};
+use quorate_cluster::{NodeReport, Timestamp, with_causes};
 use quorate_io::clock::{Clock, Moment};
 
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
 use crate::access::{Kubernetes, ResourceReport, Result, causing, refuse};
 use crate::local::step_log::PastStep;
-use crate::local::with_causes;
 use crate::operator::cluster_client::{ClusterClient, ClusterClientError};
 use crate::operator::objects::naming::{STATE_PORT, client_ports, metrics_port};
 use crate::operator::resource::ClusterObject;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_cluster::with_causes;
 use quorate_io::clock::{Clock, Moment};
 use tokio::sync::watch;
 
@@ -54,7 +55,7 @@ fn open(kubernetes: Kubernetes, pod: String, port: u16) -> Tunnel {
                 }
             }
             Err(error) => {
-                sender.send_replace(Some(Err(crate::local::with_causes(&error))));
+                sender.send_replace(Some(Err(with_causes(&error))));
                 tokio::time::sleep(LINGER).await;
             }
         }

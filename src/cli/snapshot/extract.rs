@@ -4,6 +4,7 @@ use std::fs::File;
 
 use indicatif::ProgressBar;
 use quorate_backup::{LOST_ALARM_WARNING, Scratch, TemporaryMember, block_on, raised_revision};
+use quorate_cluster::with_causes;
 use quorate_node::data::{self, EngineKind};
 use quorate_node::home::NodeHome;
 use quorate_node::upstream::EtcdBinary;
@@ -13,7 +14,6 @@ use super::output::OutputFile;
 use crate::cli::backup::{OWN_PROGRAM, print_warnings, run_interruptibly};
 use crate::cli::output::OutputFormat;
 use crate::cli::prelude::*;
-use crate::local::with_causes;
 
 /// Make a snapshot of the data directory of a stopped member
 ///

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use quorate_client::{ClientError, Status};
-use quorate_cluster::{Role, parse_duration_nanos};
+use quorate_cluster::{Role, parse_duration_nanos, with_root_cause};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 
@@ -181,8 +181,5 @@ fn describe_failure(error: anyhow::Error) -> String {
     if is_unauthorized(&error) {
         return format!("{error}; give --user with the role root, and that user's password");
     }
-    match error.source() {
-        Some(_) => format!("{error}: {}", error.root_cause()),
-        None => error.to_string(),
-    }
+    with_root_cause(&*error)
 }

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::spec::{ClusterSpec, KubeadmIssuerSpec, SpecError};
-use quorate_cluster::{NodeName, Wanted};
+use quorate_cluster::{NodeName, Wanted, with_causes};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
 pub(crate) use self::backup_key::BackupKey;
@@ -37,7 +37,7 @@ use crate::local::cluster_file::{self, LoadedSpec, SpecSource};
 use crate::local::finding::{Finding, OnFinding};
 use crate::local::home::ClusterHome;
 use crate::local::tls_files::{read_shared_ca, shared_ca_path};
-use crate::local::{BadInput, Engine, RunError, checks, network, with_causes};
+use crate::local::{BadInput, Engine, RunError, checks, network};
 
 /// What is to run on this host.
 pub(crate) struct Installation {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::spec::RestorePointSpec;
-use quorate_cluster::{ClusterRecord, FoundingId, NodeName};
+use quorate_cluster::{ClusterRecord, FoundingId, NodeName, with_causes};
 use quorate_node::home::{HomeError, ProcessRef, read_json, write_json};
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ impl RecoveryRequest {
 
 /// A salvage is for a damaged store, whose copy would be damaged too.
 fn suggest_copy(error: &HostError, is_salvage: bool) -> HostError {
-    let why = error.with_cause();
+    let why = with_causes(error);
     if is_salvage {
         return HostError::Refused(why);
     }
@@ -117,7 +117,7 @@ impl Agent {
                 Ok(cluster) => cluster,
                 Err(error) => {
                     self.delete_recovery_drafts();
-                    let refusal = Some(error.with_cause());
+                    let refusal = Some(with_causes(&error));
                     if request.process.is_alive() {
                         RecoveryRequest { refusal, ..request }.write(&self.observer.home)?;
                     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::render::node_config;
 use quorate_cluster::spec::RestorePointSpec;
-use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName};
+use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName, with_causes};
 use quorate_node::{DraftRequest, requires_certificates};
 use quorate_plan::recovery::{SnapshotOrigin, revision_bump};
 
@@ -103,7 +103,7 @@ impl Agent {
         let mut report =
             |line: &str| warnings.extend(line.strip_prefix(WARNING_PREFIX).map(Into::into));
         let made = self.local.make_snapshot(spec, origin, Naming::Recover, &mut report).await;
-        made.map_err(|it| HostError::Refused(HostError::from(it).with_cause()))?;
+        made.map_err(|error| HostError::Refused(with_causes(&error)))?;
         Ok(warnings)
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_cluster::spec::EtcdCluster;
-use quorate_cluster::{Observed, Wanted};
+use quorate_cluster::{Observed, Wanted, with_causes};
 use quorate_io::StopSignals;
 use quorate_reconcile::{Turn, take_turn};
 
@@ -18,7 +18,7 @@ use crate::local::home::{ClusterHome, UpInvocation};
 use crate::local::succession::Successor;
 use crate::local::{
     BadInput, Engine, LocalError, LocalExecutor, LocalTurn, RunError, checks, last_spec,
-    null_fields, with_causes,
+    null_fields,
 };
 
 /// A cluster that is about to be started. Its methods are called in their order, and nothing is

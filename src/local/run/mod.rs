@@ -21,7 +21,7 @@ use file_watcher::{ClusterFileChange, ClusterFileWatcher};
 use monitor::Monitor;
 use problems::ProblemWatch;
 use quorate_cluster::spec::ClusterSpec;
-use quorate_cluster::{NodeName, Process, Wanted};
+use quorate_cluster::{NodeName, Process, Wanted, with_causes};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
@@ -32,7 +32,7 @@ use quorate_reconcile::{Outcome, Turn, TurnError, Work};
 use super::finding::{Finding, OnFinding};
 use super::home::{ClusterHome, ClusterHomeError, UpInvocation};
 use super::home_hints::{self, HomeHint};
-use super::{BadInput, Engine, LastStatus, LocalExecutor, RunError, cluster_file, with_causes};
+use super::{BadInput, Engine, LastStatus, LocalExecutor, RunError, cluster_file};
 
 /// The pause after a turn that carried out a step, because the next step can be taken at once.
 const STEP_PAUSE: Duration = Duration::from_millis(10);

@@ -1,11 +1,11 @@
 //! Turns a failed request into a sentence with the server's own answer and what to check.
 
 use object_store::Error;
+use quorate_cluster::root_cause;
 use serde_json::Value;
 
 use super::{Location, Service, Store};
 use crate::BackupError;
-use crate::error::root_cause;
 use crate::setting::{CA, ENDPOINT, REGION, STORE, credentials_source};
 
 impl Store {

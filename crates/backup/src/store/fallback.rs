@@ -2,9 +2,9 @@
 //! that worked. No fallback weakens a request: a conditional write stays conditional.
 
 use object_store::{Error, ObjectStore};
+use quorate_cluster::root_cause;
 
 use super::Store;
-use crate::error::root_cause;
 use crate::{Result, block_on};
 
 /// Another form of a request.

@@ -13,11 +13,11 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use quorate_cluster::root_cause;
 
 use super::answers::Corrected;
 use super::credentials::Variables;
 use super::tls::Connector;
-use crate::error::root_cause;
 use crate::setting::{ACCOUNT, CREDENTIALS, ENDPOINT, REGION, STORE, credentials_source};
 use crate::{BackupError, Result};
 

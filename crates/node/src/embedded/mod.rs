@@ -35,7 +35,7 @@ pub use effects::{Effect, SettingSupport, setting_support};
 pub use gates::feature_gates;
 pub use options::{EmbeddedOptions, LogLevel, LogOutput, LogSettings, OptionError, read_options};
 pub use own_alarm::END_NO_SPACE_VARIABLE;
-use quorate_cluster::{Exit, ExitKind};
+use quorate_cluster::{Exit, ExitKind, with_causes};
 use quorate_engine::api::{Api, ClientListener, Metrics};
 use quorate_engine::log::{LogError, MemberIds};
 use quorate_engine::platform::{BoundPort, sockets};
@@ -81,14 +81,8 @@ impl From<StartError> for StartRefusal {
             StartError::Timings(_) | StartError::InvalidFoundingMembers(_) => ExitKind::BadConfig,
             _ => ExitKind::Unknown,
         };
-        StartRefusal { kind, detail: text_with_sources(&error) }
+        StartRefusal { kind, detail: with_causes(&error) }
     }
-}
-
-/// The text of an error with those of its causes.
-pub(crate) fn text_with_sources(error: &dyn std::error::Error) -> String {
-    let sources = std::iter::successors(error.source(), |it| it.source());
-    sources.fold(error.to_string(), |text, source| format!("{text}: {source}"))
 }
 
 /// The open ports for clients and for metrics.
@@ -185,7 +179,7 @@ impl NodeProcess {
         // node's agreement to create the cluster is no longer needed.
         self.home.clear_promise(&self.lock)?;
         if let Err(error) = write_guard(&self.home.data_dir()) {
-            let error = text_with_sources(&error);
+            let error = with_causes(&error);
             tracing::warn!(%error, "an etcd that is started on this data would serve an empty store");
         }
         self.state.engine = Some(self.state.wrapper);

@@ -11,14 +11,13 @@ use std::process::{Command, Stdio};
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
-use quorate_cluster::{ClusterId, FoundingId, MemberId, MemberList};
+use quorate_cluster::{ClusterId, FoundingId, MemberId, MemberList, with_causes};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{HomeError, HomeLock, NodeHome, SetAside, User, io_error};
-use crate::embedded::text_with_sources;
 use crate::restored_founding::DraftRequest;
 
 /// The longest answer. `serde_json` limits its nesting to 128 levels.
@@ -129,7 +128,7 @@ pub fn do_task_as_member(request: &str) -> io::Result<String> {
     let lock = HomeLock::borrowed(File::from(io::stdin().as_fd().try_clone_to_owned()?));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(Box::pin(do_task(&NodeHome { dir, data }, &lock, task)));
-    let answer: Answer<Value> = result.map_err(|it| (text_with_sources(&it), it.is_disk_full()));
+    let answer: Answer<Value> = result.map_err(|it| (with_causes(&it), it.is_disk_full()));
     Ok(serde_json::to_string(&answer)?)
 }
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
+use quorate_cluster::with_causes;
 use quorate_io::test_abort::abort_if_requested;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,6 @@ use super::layout::{BOTH_LAYOUTS, NUMBER_FILE, check_member_dir_movable};
 use super::lock::lock_unused_data;
 use super::{HomeError, Layout, NodeHome, io_error, sync_dir, write_guard};
 use crate::data::{self, EngineKind};
-use crate::embedded::text_with_sources;
 use crate::record_file::RecordFile;
 use crate::{import, lone_founder, wal};
 
@@ -85,7 +85,7 @@ impl NodeHome {
         if import::is_interrupted(self) || self.has_recovery_draft() {
             return Err("an import or a recovery is not complete; start the member once".into());
         }
-        let ids = data::read_ids(&self.data).map_err(|it| text_with_sources(&it))?;
+        let ids = data::read_ids(&self.data).map_err(|it| with_causes(&it))?;
         if ids.is_none_or(|it| it.engine != EngineKind::Embedded) {
             return Err("it has no data of Quorate's engine; name a member's data directory".into());
         }

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_cluster::{DataOwner, Disk};
+use quorate_cluster::{DataOwner, Disk, with_causes};
 
 use super::Task;
 use super::has_guard;
@@ -17,7 +17,6 @@ use super::{
 };
 use crate::data;
 use crate::data::{DataIds, EngineKind};
-use crate::embedded::text_with_sources;
 use crate::wal::WalError;
 
 /// The name of the copy of the stamp in the data directory. The copy shows whose data this is, also
@@ -47,12 +46,12 @@ impl NodeHome {
     /// [`NodeHome::set_leftovers_aside`] moves such files away.
     pub fn disk(&self) -> Disk {
         if let Some(result) = self.delegate(|| Task::Disk, None) {
-            return result.unwrap_or_else(|error| Disk::Unknown(text_with_sources(&error)));
+            return result.unwrap_or_else(|error| Disk::Unknown(with_causes(&error)));
         }
         let found = self.read_disk().and_then(|it| self.unless_unlinked(it));
         match found.and_then(|it| self.unless_unmounted(it)) {
             Ok(disk) => disk,
-            Err(error) => Disk::Unknown(text_with_sources(&error)),
+            Err(error) => Disk::Unknown(with_causes(&error)),
         }
     }
 

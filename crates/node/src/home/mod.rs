@@ -64,14 +64,12 @@ pub use log_file::{LogFile, MAX_LOG_BYTES};
 pub use owner::{User, change_owner};
 pub use process::ProcessRef;
 pub use prune::Retention;
-use quorate_cluster::{FoundingId, MemberId};
+use quorate_cluster::{FoundingId, MemberId, with_causes};
 pub use quorate_cluster::{NodeLog, NodePhase};
 pub(super) use restored::sync_tree;
 pub use service::{Service, ServiceConfigFile, ServiceFormat, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
 pub use stopped_member::StoppedMember;
-
-use crate::embedded::text_with_sources;
 
 const STAMP_FILE: &str = "member.json";
 const PROMISE_FILE: &str = "promise.json";
@@ -140,7 +138,7 @@ impl HomeError {
     }
 
     pub(crate) fn described(error: &dyn std::error::Error) -> HomeError {
-        HomeError::Described { text: text_with_sources(error), is_disk_full: false }
+        HomeError::Described { text: with_causes(error), is_disk_full: false }
     }
 
     /// Whether the user lacks the permission for what was tried.

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::with_causes;
 use quorate_engine::apply::State;
 use quorate_engine::apply::moves::Phase;
 use quorate_engine::mvcc::StoreError;
@@ -13,7 +14,6 @@ use quorate_io::proto::etcdserverpb::AlarmType;
 use super::recovered::copy_dir;
 use super::{HomeError, HomeLock, NodeHome, io_error};
 use crate::disk_failure::is_disk_failure;
-use crate::embedded::text_with_sources;
 
 /// The state of a stopped member with its whole log applied. No member can start from its data meanwhile.
 pub struct StoppedMember {
@@ -100,7 +100,7 @@ fn is_no_segment(path: &Path) -> bool {
 
 /// Names the way out, if a store could not be copied or opened because it is damaged.
 pub(super) fn suggest_salvage(error: io::Error) -> io::Error {
-    let text = text_with_sources(&error);
+    let text = with_causes(&error);
     let is_damage = error.get_ref().is_some_and(|it| {
         it.downcast_ref::<StartError>().is_some_and(StartError::is_damage)
             || matches!(it.downcast_ref(), Some(StoreError::Damaged(_)))

@@ -21,7 +21,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::{DataOwner, ExitKind};
+use quorate_cluster::{DataOwner, ExitKind, with_causes};
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::raft::StartError;
 use quorate_engine::snapshot_file::FileError;
@@ -36,7 +36,6 @@ pub(crate) use self::source::read_stored_revision;
 use crate::barrier::StartRefusal;
 use crate::data::{log_dir, read_embedded_ids};
 use crate::decide::Decision;
-use crate::embedded::text_with_sources;
 use crate::home::{
     ETCD_DATABASE, HomeError, HomeLock, NodeHome, Stamp, check_member_dir_movable, engine_dir,
     has_guard,
@@ -115,7 +114,7 @@ impl From<StartError> for ImportError {
         } else {
             (ExitKind::Unknown, "check its disk")
         };
-        ImportError::new(kind, format!("the copy has failed: {}", text_with_sources(&error)), fix)
+        ImportError::new(kind, format!("the copy has failed: {}", with_causes(&error)), fix)
     }
 }
 

@@ -35,6 +35,7 @@ use job::Job;
 pub(crate) use options::StandbyOptions;
 use parking_lot::Mutex;
 use quorate_cluster::standby::CertificateCheck;
+use quorate_cluster::with_root_cause;
 use quorate_engine::api::{Mover, Treatment};
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::Operation;
@@ -56,8 +57,7 @@ struct Failure(String);
 
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Failure {
-        let cause = std::iter::successors(error.source(), |it| it.source()).last();
-        Failure(cause.map_or_else(|| error.to_string(), |it| format!("{error}: {it}")))
+        Failure(with_root_cause(&error))
     }
 }
 

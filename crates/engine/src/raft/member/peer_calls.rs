@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderError, VoteRequest};
-use quorate_types::{Member, MemberId, Role};
+use quorate_types::{Member, MemberId, Role, with_causes};
 
 use crate::api_error::ApiError;
 use crate::apply::{Command, LATEST_FORMAT};
@@ -57,10 +57,7 @@ impl NodeInner {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        let mut detail = error.to_string();
-        if let Some(source) = std::error::Error::source(&error) {
-            detail = format!("{detail}: {source}");
-        }
+        let detail = with_causes(&error);
         tracing::warn!(error = detail, "refused a snapshot");
         if let ReceiveError::Store(failure @ StoreError::Full(_)) = &error {
             self.snapshot_receiver.discard().await;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use quorate_io::proto::etcdserverpb::AlarmType;
+use quorate_types::with_causes;
 
 use super::adapter::codec;
 use super::adapter::types::{Entry, LogCommand, configured_members};
@@ -116,11 +117,6 @@ pub fn salvage(data: &Path, copy: &Path, bump: u64) -> io::Result<Salvage> {
 
 fn last_applied(state: &State) -> Option<EntryPosition> {
     state.last_applied().map(|it| EntryPosition { term: it.term, index: it.index })
-}
-
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |it| it.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
 fn refusal(why: &str, cause: &dyn std::error::Error) -> io::Error {

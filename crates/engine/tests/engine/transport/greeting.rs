@@ -6,7 +6,7 @@ use quorate_engine::transport::{
     CallError, DialError, Handshake, Identity, Lane, PeerAddress, Peers, Refusal, RefusalKind,
 };
 use quorate_io::clock::Clock;
-use quorate_types::{ClusterId, Incarnation, MemberId};
+use quorate_types::{ClusterId, Incarnation, MemberId, with_causes};
 use tokio::net::TcpListener;
 
 use crate::transport::support::*;
@@ -52,7 +52,7 @@ async fn each_refusal_arrives_with_its_type_and_its_words() {
     let error = peer.call(ECHO, b"", LONG).await.unwrap_err();
     assert_eq!(refusal(&error).kind, RefusalKind::ClusterIdMismatch);
     assert_eq!(
-        error_text(&error),
+        with_causes(&error),
         "member 2 refuses this member: member 1 belongs to cluster c2, member 2 to cluster c1"
     );
     assert_eq!(status(&port, other, 2).await, "412");
@@ -159,7 +159,7 @@ async fn who_answers_is_checked_and_a_strangers_no_is_not_believed() {
     }
     for url in ["unix://127.0.0.1:1", "nonsense", ""] {
         let error = peers.peer(&to(url)).call(ECHO, b"", LONG).await.unwrap_err();
-        assert!(error_text(&error).contains("not an http:// or https:// URL"), "{error:?}");
+        assert!(with_causes(&error).contains("not an http:// or https:// URL"), "{error:?}");
     }
 }
 
@@ -216,14 +216,4 @@ fn refuses(own: Identity, status: u16, refusal: &Refusal) -> String {
     let body = serde_json::to_string(refusal).unwrap();
     let length = body.len();
     format!("HTTP/1.1 {status} x\r\n{}Content-Length: {length}\r\n\r\n{body}", who(own))
-}
-
-fn error_text(error: &CallError) -> String {
-    let mut text = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
 }
