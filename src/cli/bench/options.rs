@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use quorate_bench::Endpoint;
 use quorate_client::{Client, TimeLimit};
 use quorate_cluster::parse_duration_nanos;
+use quorate_cluster::spec::parse_size;
 use quorate_io::tls::Tls;
 
 use crate::access::homes::unnamed::{self, Unnamed};
@@ -143,7 +144,7 @@ pub(super) struct KeyOptions {
     pub(super) prefix: String,
     /// The length of a key, which consists of the prefix and a number with leading zeros
     #[arg(long, value_name = "SIZE", default_value = "24")]
-    #[arg(value_parser = |it: &str| parse_size(it, 1, MAX_KEY_BYTES))]
+    #[arg(value_parser = |it: &str| parse_size_between(it, 1, MAX_KEY_BYTES))]
     pub(super) key_size: usize,
     /// The seed for the random choice of keys and values; a load with the same seed uses the same
     /// keys and values in the same order
@@ -156,7 +157,7 @@ pub(super) struct KeyOptions {
 pub(super) struct ValueOptions {
     /// The size of a value, such as 256 or 4KiB
     #[arg(long, value_name = "SIZE", default_value = "256")]
-    #[arg(value_parser = |it: &str| parse_size(it, 0, MAX_VALUE_BYTES))]
+    #[arg(value_parser = |it: &str| parse_size_between(it, 0, MAX_VALUE_BYTES))]
     pub(super) value_size: usize,
 }
 
@@ -186,18 +187,11 @@ fn parse_positive_time(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// Parses a size such as `256`, `4KiB` or `1 MiB`. It must be between `min` and `max` bytes.
-fn parse_size(text: &str, min: usize, max: usize) -> Result<usize, String> {
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let unit = match text[digits.len()..].trim() {
-        "" | "B" => Some(1),
-        "KiB" | "K" | "k" => Some(1 << 10),
-        "MiB" | "M" => Some(1 << 20),
-        _ => None,
-    };
-    let number = digits.parse::<usize>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-    number
-        .filter(|it| (min..=max).contains(it))
-        .ok_or_else(|| format!("give {min} to {max} bytes, such as 256 or 4KiB"))
+fn parse_size_between(text: &str, min: usize, max: usize) -> Result<usize, String> {
+    match parse_size(text).map(usize::try_from) {
+        Some(Ok(bytes)) if (min..=max).contains(&bytes) => Ok(bytes),
+        _ => Err(format!("give {min} to {max} bytes, such as 256 or 4KiB")),
+    }
 }
 
 #[cfg(test)]
@@ -206,14 +200,14 @@ mod tests {
 
     #[test]
     fn sizes_and_times_have_units_and_limits() {
-        let parse_value_size = |text| parse_size(text, 0, MAX_VALUE_BYTES);
+        let parse_value_size = |text| parse_size_between(text, 0, MAX_VALUE_BYTES);
         assert_eq!(parse_value_size("0"), Ok(0));
         assert_eq!(parse_value_size("4KiB"), Ok(4096));
         assert_eq!(parse_value_size("1 MiB"), Ok(1 << 20));
-        for text in ["", "-1", "4 GiB", "KiB", "99999999999999999999", "33MiB", "1.5k"] {
+        for text in ["", "-1", "4 GiB", "KiB", "99999999999999999999", "33MiB", "1.5", "500m"] {
             assert!(parse_value_size(text).is_err(), "{text}");
         }
-        assert!(parse_size("0", 1, MAX_KEY_BYTES).is_err());
+        assert!(parse_size_between("0", 1, MAX_KEY_BYTES).is_err());
         assert_eq!(parse_positive_time("1m30s"), Ok(Duration::from_secs(90)));
         for text in ["0s", "5", "-1s", "s", "9000h"] {
             assert!(parse_positive_time(text).is_err(), "{text}");

@@ -62,6 +62,7 @@ pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_a
 pub use rollout::RolloutSpec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use size::parse_size;
 pub use standby::{StandbyClients, StandbySpec};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{

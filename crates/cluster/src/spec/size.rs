@@ -1,4 +1,5 @@
-//! Sizes in a spec: a number of bytes, or a number with a unit of Kubernetes, such as `8Gi`.
+//! Sizes in a spec, a flag or a variable: a number of bytes, or a number with a unit of Kubernetes, such
+//! as `8Gi`.
 //!
 //! A size is a number as soon as it is read. So two spellings of it are the same spec, and all that
 //! Quorate stores of a spec can be read by releases that know no units.
@@ -8,6 +9,7 @@ use std::fmt;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::{Deserializer, Error, Visitor};
 
+use super::kubernetes::split_unit;
 use super::quantity_bytes;
 
 /// How a size is written.
@@ -58,15 +60,34 @@ pub(super) fn find_problem(text: &str) -> Option<String> {
     parse(text).err().map(|what| format!("{text:?} {what}"))
 }
 
-/// The bytes of a size that is written as text, or what is wrong with it.
+/// The bytes of a size in a flag or an environment variable. Besides all that a spec takes, this may be
+/// written as Quorate prints sizes and as Go's `GOMEMLIMIT` has them.
+///
+/// ```
+/// # use quorate_cluster::spec::parse_size;
+/// assert_eq!(["4096", "4Ki", "4KiB", "4 KiB", "4096B"].map(parse_size), [Some(4096); 5]);
+/// assert_eq!(parse_size("4k"), Some(4000));
+/// assert_eq!(parse_size("4GB"), None);
+/// ```
+pub fn parse_size(text: &str) -> Option<u64> {
+    let (number, unit) = split_unit(text);
+    let unit = unit.trim_start();
+
+    // People mean either a power of 1000 or one of 1024 by GB, so that stays unknown.
+    let unit = match unit.strip_suffix('B') {
+        Some(prefix) if prefix.is_empty() || prefix.ends_with('i') => prefix,
+        _ => unit,
+    };
+    parse(&format!("{number}{unit}")).ok()
+}
+
+/// The bytes of a size as a spec has it, or what is wrong with it. This is a quantity of Kubernetes
+/// that matches [`pattern`].
 fn parse(text: &str) -> Result<u64, &'static str> {
-    let end = text.find(|it: char| !it.is_ascii_digit() && it != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
+    let (number, unit) = split_unit(text);
     let parts: Vec<_> = number.split('.').collect();
     let max_parts = if unit.is_empty() { 1 } else { 2 };
-    if parts.contains(&"")
-        || parts.len() > max_parts
-        || unit.contains(|it: char| it.is_ascii_digit())
+    if parts.contains(&"") || parts.len() > max_parts || unit.contains(|c: char| c.is_ascii_digit())
     {
         return Err("is not a size");
     }
@@ -76,18 +97,9 @@ fn parse(text: &str) -> Result<u64, &'static str> {
     if text.len() > MAX_LENGTH {
         return Err("has too many digits");
     }
-    // Whole and fraction are multiplied apart, because billionths of them together could overflow.
-    let bytes = quantity_bytes(&format!("{}{unit}", parts[0])).and_then(|whole| {
-        let fraction = parts.get(1).map_or(Some(0), |it| fraction_bytes(it, unit))?;
-        u64::try_from(whole + fraction).ok()
-    });
-    bytes.ok_or("is too large")
-}
 
-/// The bytes that these digits after the point stand for, rounded up.
-fn fraction_bytes(digits: &str, unit: &str) -> Option<u128> {
-    let scaled = digits.parse::<u128>().ok()?.checked_mul(quantity_bytes(&format!("1{unit}"))?)?;
-    Some(scaled.div_ceil(10_u128.checked_pow(u32::try_from(digits.len()).ok()?)?))
+    let bytes = quantity_bytes(text).and_then(|bytes| u64::try_from(bytes).ok());
+    bytes.ok_or("is too large")
 }
 
 struct SizeVisitor;

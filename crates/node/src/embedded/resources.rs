@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use quorate_cluster::SettingError;
+use quorate_cluster::spec::parse_size;
 use quorate_engine::limits::Limits;
 use tokio::runtime::{Builder, Runtime};
 
@@ -58,12 +59,9 @@ fn read_variable<T>(
     parse(&value).map(Some).ok_or_else(|| SettingError::bad_value(name, &value, want))
 }
 
-/// Reads a size as Go's `GOMEMLIMIT` or Kubernetes writes it.
 fn parse_memory(text: &str) -> Option<usize> {
-    let text = text.strip_suffix('B').unwrap_or(text);
-    let units = [("Ki", 10), ("Mi", 20), ("Gi", 30), ("", 0)];
-    let (number, shift) = units.iter().find_map(|it| Some((text.strip_suffix(it.0)?, it.1)))?;
-    number.parse::<usize>().ok()?.checked_mul(1 << shift).filter(|it| *it >= MIN_MEMORY_BYTES)
+    let bytes = usize::try_from(parse_size(text)?).ok()?;
+    (bytes >= MIN_MEMORY_BYTES).then_some(bytes)
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, or else the machine's memory.

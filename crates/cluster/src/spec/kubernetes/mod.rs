@@ -17,6 +17,7 @@ pub use check::is_dns_subdomain;
 pub(super) use check::{
     check_entry_count, check_kubernetes_fields, check_object_name, check_resources,
 };
+pub(super) use quantity::split_unit;
 pub use quantity::{canonical_quantity, quantity_bytes, quantity_nanos};
 pub use quorate_types::EMBEDDED_VERSION;
 pub use schema::volume_size_rule;

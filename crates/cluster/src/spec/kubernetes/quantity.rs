@@ -71,17 +71,30 @@ pub(super) fn deserialize_map<'de, D: Deserializer<'de>>(
 /// assert_eq!(quantity_nanos("-1"), None);
 /// ```
 pub fn quantity_nanos(text: &str) -> Option<u128> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, suffix) = text.split_at(end);
+    let (number, suffix) = split_unit(text);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if number.is_empty() || number == "." || fraction.contains('.') {
         return None;
     }
-    let digits = format!("{whole}{fraction}").parse::<u128>().ok()?;
-    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let nanos = digits.checked_mul(suffix_nanos(suffix)?)?.div_ceil(divisor);
+    let unit_nanos = suffix_nanos(suffix)?;
+
+    // The digits after the point are taken one at a time, because all together could overflow.
+    let mut fraction_nanos = 0_u128;
+    for digit in fraction.chars().rev() {
+        let digit_nanos = unit_nanos.checked_mul(digit.to_digit(10)?.into())?;
+        fraction_nanos = digit_nanos.checked_add(fraction_nanos)?.div_ceil(10);
+    }
+    let whole_units: u128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    let nanos = whole_units.checked_mul(unit_nanos)?.checked_add(fraction_nanos)?;
+
     // Kubernetes stores quantities as signed 64-bit integers.
     (nanos <= u128::from(u64::MAX >> 1) * NANOS_PER_UNIT).then_some(nanos)
+}
+
+/// The digits and points with which a quantity begins, and the rest.
+pub(in crate::spec) fn split_unit(text: &str) -> (&str, &str) {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    text.split_at(end)
 }
 
 /// The quantity in whole units, such as bytes, rounded up as Kubernetes does.
@@ -166,6 +179,7 @@ mod tests {
             ("12e-1", 2),
             ("1E", 1_000_000_000_000_000_000),
             ("7Ei", 7 << 60),
+            ("0.50000000000000000001Ei", (1 << 59) + 1),
         ] {
             assert_eq!(quantity_bytes(text), Some(bytes), "{text}");
         }
