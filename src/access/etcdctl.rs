@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::Client;
-use quorate_cluster::auth::ROOT;
+use quorate_cluster::spec::ROOT;
 use quorate_cluster::tls::CA_FILE;
 use quorate_cluster::with_causes;
 use quorate_io::tls::managed::{BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose};

@@ -2,13 +2,12 @@
 
 use std::net::UdpSocket;
 
-use quorate_cluster::compaction::CompactWhenFull;
 use quorate_cluster::spec::{
     API_VERSION, BackupSpec, BucketSpec, ClusterSpec, EtcdCluster, ExternalSpec, KIND,
     MaintenanceSpec, Metadata, StoreSpec,
 };
 use quorate_cluster::yaml::to_yaml_text;
-use quorate_cluster::{MemberList, ReadResult};
+use quorate_cluster::{CompactWhenFull, MemberList, ReadResult};
 
 use super::init_key::{KeyArgs, PlannedKey};
 use super::prelude::*;

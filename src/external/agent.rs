@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::{Client, TimeLimit};
-use quorate_cluster::backup_job::ClusterName;
+use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec, EtcdCluster, check_same_cluster};
 use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};

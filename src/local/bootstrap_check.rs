@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_cluster::Timestamp;
-use quorate_cluster::backup_job::ClusterName;
+use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::ClusterSpec;

@@ -10,9 +10,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::Disk;
 use quorate_cluster::render::NodeConfig;
-use quorate_cluster::rollout::RolloutPolicy;
+use quorate_cluster::{Disk, RolloutPolicy};
 use quorate_node::home::{HomeError, NodeHome, read_json, write_json};
 use quorate_node::record_file::RecordFile;
 use serde::{Deserialize, Serialize};

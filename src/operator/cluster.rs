@@ -195,8 +195,8 @@ impl Cluster {
 
     /// The URLs of the member in a place, in the present stage of TLS.
     pub(crate) fn addresses_of(&self, node: &NodeName, place: &NodePlace) -> WantedNode {
-        self.tls_stage()
-            .addresses(node, &self.names.member_addresses(&self.object.spec, &place.pod))
+        let addresses = self.names.member_addresses(&self.object.spec, &place.pod);
+        addresses.in_tls_stage(node, &self.tls_stage())
     }
 
     /// A node's place: the one that was chosen for its new member, or the present one.

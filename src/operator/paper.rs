@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_cluster::rollout::{ObservedRollout, RolloutPolicy};
+use quorate_cluster::rollout::ObservedRollout;
 use quorate_cluster::standby::WantedStandby;
 use quorate_cluster::{
     ClusterId, DataOwner, Delays, Disk, EngineOptions, EtcdFindings, FoundingId, Health, Member,
     MemberId, MemberList, NodeName, Observed, ObservedNode, ObservedStore, ObservedUpkeep, Process,
-    ReadResult, RemediationLimits, Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
+    ReadResult, RemediationLimits, Role, RolloutPolicy, Timestamp, UpkeepPolicy, Wanted,
+    WantedNode,
 };
 use quorate_plan::next_step;
 use quorate_plan::report::Report;

@@ -44,7 +44,7 @@ pub use export::{Exported, raised_revision};
 pub use former::Bootstrap;
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
-pub use quorate_cluster::backup_job::{
+pub use quorate_cluster::backup::job::{
     ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
     RestoreReport, Timeline, V2_KEYS_WARNING,
 };

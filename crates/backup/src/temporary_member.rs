@@ -2,15 +2,15 @@
 //! data, with the commands that a user would run. Both ports require a certificate that only this
 //! process has, because other users of the machine can reach loopback.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use std::{fs, io};
 
 use quorate_client::{Client, Refusal};
-use quorate_cluster::auth::ROOT;
+use quorate_cluster::spec::ROOT;
 use quorate_engine::pacer::Pacer;
 use quorate_engine::snapshot_file::{AppendRecord, merge};
 use quorate_io::clock::Clock;

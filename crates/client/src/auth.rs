@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cluster::auth::{Access, Accounts, AuthChange, KeyRange};
+use quorate_cluster::auth::{Accounts, AuthChange};
+use quorate_cluster::spec::{Access, KeyRange};
 use quorate_io::proto::authpb::permission::Type;
 use quorate_io::proto::authpb::{Permission, UserAddOptions};
 use quorate_io::proto::etcdserverpb as pb;

@@ -8,46 +8,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::spec::AuthSpec;
+use super::spec::{Access, AuthSpec, KeyRange, ROOT};
 use super::{ClusterId, Fault};
-
-/// The name of the user and of the role that may do everything.
-pub const ROOT: &str = "root";
 
 /// How many removed users are remembered, and how many roles.
 const MAX_REMOVED_NAMES: usize = 256;
-
-/// What a role may do with some keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub enum Access {
-    /// Read, watch and compare.
-    Read,
-    /// Put and delete.
-    Write,
-    /// Both.
-    ReadWrite,
-}
-
-/// The keys of a permission, as in etcd's API.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyRange {
-    /// The first key.
-    pub key: Vec<u8>,
-    /// The first key after the range. It is empty for a single key, and a zero byte for no end.
-    pub end: Vec<u8>,
-}
-
-impl KeyRange {
-    /// All keys that begin with this text.
-    pub fn of_prefix(prefix: &str) -> KeyRange {
-        let mut end = prefix.as_bytes().to_vec();
-        let Some(last) = end.last_mut() else { return KeyRange { key: vec![0], end: vec![0] } };
-        // UTF-8 has no byte 0xff, so this does not overflow.
-        *last += 1;
-        KeyRange { key: prefix.as_bytes().to_vec(), end }
-    }
-}
 
 /// The users and roles that a cluster has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Which defaults a cluster has. They are chosen at its first bootstrap and never change, so that an
 //! upgrade neither cuts off its clients nor restarts its members (safety 60).
 
-use super::{FoundingId, Wanted};
+use super::FoundingId;
 
 /// The upper half of the ID of a founding with [`Defaults::Safe`]. Like the version of a UUID, it is
 /// part of the ID, and so is kept wherever that is: in the record, beside each member's data, on each
@@ -33,14 +33,6 @@ impl Defaults {
             Defaults::Former if Defaults::of(FoundingId(random)) == self => FoundingId(random),
             Defaults::Former => FoundingId(!random),
         }
-    }
-}
-
-impl Wanted {
-    /// Changes all that follows from the cluster's defaults. It can be called again with other ones.
-    pub fn follow_defaults(&mut self, defaults: Defaults) {
-        self.defaults = defaults;
-        self.upkeep.compaction.follow_defaults(defaults);
     }
 }
 

@@ -5,30 +5,24 @@
 //! **member** is an entry in the cluster's member list, and gets a new ID each time it is added. So
 //! when a node loses its data, its member is replaced by a new one, and the node stays.
 //!
+//! Four parts stand on each other. [`spec`] is the cluster file, [`Wanted`] is that with
+//! all defaults, [`ClusterRecord`] is what outlasts a restart, and [`Observed`] is what a turn has read.
+//!
 //! Nothing here does I/O or reads a clock.
 
 pub mod auth;
 pub mod backup;
-pub mod backup_job;
-pub mod compaction;
 mod defaults;
-mod delays;
-mod etcd_findings;
-mod exit;
 mod fault;
 pub mod moves;
-mod node_log;
-mod node_report;
+mod node;
 mod observed;
 mod record;
 pub mod render;
-mod restored_quota;
-mod retention;
 pub mod rollout;
 mod setting;
 pub mod spec;
 pub mod standby;
-mod store;
 pub mod time;
 pub mod tls;
 mod upkeep;
@@ -37,15 +31,14 @@ mod wanted;
 pub mod yaml;
 
 pub use defaults::Defaults;
-pub use delays::Delays;
-pub use etcd_findings::{AVOIDS_V2_VARIABLE, EtcdFindings, V2Api, Vote};
-pub use exit::{Exit, ExitKind, compatible_exit};
 pub use fault::{Fault, FixedBy};
-pub use node_log::{LogEnd, NodeLog};
-pub use node_report::{NodePhase, NodeReport};
+pub use node::{
+    AVOIDS_V2_VARIABLE, DataOwner, Disk, EtcdFindings, Exit, ExitKind, LogEnd, NodeLog, NodePhase,
+    NodeReport, V2Api, Vote, compatible_exit,
+};
 pub use observed::{
-    CallRefusal, DataOwner, Disk, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process,
-    ReadResult, RefusalKind,
+    CallRefusal, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process, ReadResult,
+    RefusalKind,
 };
 pub use quorate_types::{
     ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList,
@@ -58,9 +51,13 @@ pub use setting::{
     ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
-pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
 pub use upkeep::{
-    DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes,
+    Alarm, CompactWhenFull, CompactionPolicy, CompactionProgress, DailyWindow, DataVolume,
+    FULL_VOLUMES_ID, HashVerdict, KUBERNETES_KEY, ObservedCompaction, ObservedStore,
+    ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes,
 };
 pub use version::{EtcdRelease, EtcdVersion};
-pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode, is_loopback_url};
+pub use wanted::{
+    BackupMode, Delays, EngineOptions, RemediationLimits, RolloutPolicy, Wanted, WantedNode,
+    is_loopback_url,
+};

@@ -5,8 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Fault;
 use crate::time::parse_time;
-use crate::{Fault, Observed};
 
 /// How far a move has come.
 #[derive(
@@ -118,26 +118,6 @@ impl MoveStatus {
             Some(problem) if self.faults.is_empty() => vec![Fault::without_fix(problem)],
             _ => self.faults.clone(),
         }
-    }
-
-    /// The report of the leader, which knows most problems, or else that of any member. One whose relay
-    /// fails comes first, because only it knows that.
-    pub fn of(observed: &Observed) -> Option<&MoveStatus> {
-        let leader = observed.members.known()?.leader;
-        let leads = |node| {
-            observed.nodes.get(node).is_some_and(|it| matches!(it.health, crate::Health::Answers { member, .. } if Some(member) == leader))
-        };
-        let fails_to_relay = |it: &MoveStatus| it.relays && it.problem.is_some();
-        observed
-            .stores
-            .iter()
-            .max_by_key(|(node, it)| {
-                let failing = it.moves.as_deref().filter(|it| fails_to_relay(it));
-                (failing.map(|it| it.lacks_source), leads(*node))
-            })?
-            .1
-            .moves
-            .as_deref()
     }
 
     /// Whether only the source changes the keys.

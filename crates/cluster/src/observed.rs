@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::moves::MoveStatus;
 use super::rollout::ObservedRollout;
 use super::{
-    ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, ObservedStore,
-    ObservedUpkeep, Role, Timestamp, quorum,
+    ClusterRecord, DataOwner, Disk, Exit, FoundingId, MemberId, MemberList, NodeName,
+    ObservedStore, ObservedUpkeep, Role, Timestamp, quorum,
 };
 
 /// The result of reading from one source, such as a member.
@@ -114,6 +115,32 @@ impl Observed {
         self.nodes.values().any(|it| it.health.is_stalled())
             && self.nodes.values().filter(works).count() < quorum(voters)
     }
+
+    /// The state of a move as the leader reports it, which knows most problems, or else as any member
+    /// does. A member whose relay fails comes first, because only it knows that.
+    pub fn move_status(&self) -> Option<&MoveStatus> {
+        self.members.known()?;
+
+        let (_, store) = self.stores.iter().max_by_key(|(name, store)| {
+            let status = store.moves.as_deref();
+            let failing_relay = status.filter(|status| status.relays && status.problem.is_some());
+            (failing_relay.map(|status| status.lacks_source), self.runs_leader(name))
+        })?;
+        store.moves.as_deref()
+    }
+
+    /// The names of the nodes in order, except that the leader's is the last.
+    pub fn nodes_with_leader_last(&self) -> Vec<NodeName> {
+        let mut names: Vec<NodeName> = self.nodes.keys().cloned().collect();
+        names.sort_by_key(|name| self.runs_leader(name));
+        names
+    }
+
+    fn runs_leader(&self, name: &NodeName) -> bool {
+        let leader = self.members.known().and_then(|list| list.leader);
+        let health = self.nodes.get(name).map(|node| node.health);
+        matches!(health, Some(Health::Answers { member, .. }) if Some(member) == leader)
+    }
 }
 
 /// After this time without a quorum, nodes no longer count as starting (safety 44).
@@ -216,61 +243,6 @@ pub enum Process {
         /// member still votes, but if it ended or lost its data, this would not be reported.
         supervised: bool,
     },
-}
-
-/// The cluster and member that data on a disk belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DataOwner {
-    /// The cluster that the log belongs to.
-    pub cluster: ClusterId,
-    /// The member that the log belongs to.
-    pub member: MemberId,
-    /// The ID of the founding, the recorded decision to create the cluster; `None` if it is
-    /// unknown.
-    pub founding: Option<FoundingId>,
-}
-
-/// What a node's data directory holds.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum Disk {
-    /// The directory could not be read, which is not the same as empty; the sentence says why.
-    Unknown(String),
-    /// There is no data directory, or nothing is in it.
-    Empty,
-    /// Data whose owner is certain. The stamp, a file in the node's home that names the owner, has
-    /// the same IDs as its copy beside the data and as the log.
-    Holds(DataOwner),
-    /// Data whose log has other IDs than the stamp, the file in the node's home that names the
-    /// owner. This happens, for example, if somebody puts back the data of a former member.
-    Stale {
-        /// The owner according to the log. This is checked again before the data is moved away.
-        log: DataOwner,
-    },
-    /// Data of a known member whose log cannot be read.
-    Damaged {
-        /// The owner according to the stamp, a file in the node's home. This is checked again
-        /// before the data is moved away.
-        stamp: DataOwner,
-    },
-    /// Data whose owner is unknown, because there is no stamp, the file that names the owner. The
-    /// sentence describes the data. It is never moved automatically.
-    Foreign(String),
-}
-
-impl Disk {
-    /// Whether a node can start from its data, as the word that tables and JSON show.
-    pub fn word(&self) -> &'static str {
-        match self {
-            Disk::Unknown(_) => "unknown",
-            Disk::Empty => "empty",
-            Disk::Holds(_) => "holds",
-            Disk::Stale { .. } => "stale",
-            Disk::Damaged { .. } => "damaged",
-            Disk::Foreign(_) => "foreign",
-        }
-    }
 }
 
 /// What a node's member answers to a Status call on its own endpoint.

@@ -1,4 +1,4 @@
-//! What is wanted, recorded and observed of a change of the members' program or settings, which one
+//! What is recorded and observed of a change of the members' program or settings, which one
 //! member, the canary, tries before the others (safety 49).
 
 use std::borrow::Cow;
@@ -8,39 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::standby::StandbyRecord;
 use super::{NodeName, Timestamp, Wanted};
-
-/// `spec.rollout` with its defaults filled in.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RolloutPolicy {
-    /// How long the canary has to serve.
-    pub canary_seconds: u64,
-    /// The backups that a change waits for.
-    pub backups: Option<BackupMode>,
-    /// Members that were started before this text was set are restarted.
-    pub restarted_at: Option<String>,
-}
-
-impl Default for RolloutPolicy {
-    fn default() -> Self {
-        RolloutPolicy { canary_seconds: 30, backups: None, restarted_at: None }
-    }
-}
-
-impl RolloutPolicy {
-    /// Whether a node has to restart that was started while `restarted_at` had this value.
-    pub fn asks_for_restart(&self, at_start: Option<&str>) -> bool {
-        self.restarted_at.is_some() && self.restarted_at.as_deref() != at_start
-    }
-}
-
-/// What the backup job stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum BackupMode {
-    /// Fulls and all changes, so the moment before a change can be restored without a new full.
-    Continuous,
-    /// Only fulls.
-    FullsOnly,
-}
 
 /// What members are started with, except for their addresses and TLS, which have their own order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -121,7 +88,7 @@ pub struct RolloutRecord {
 pub struct FailedChange {
     /// What was tried.
     pub setup: Setup,
-    /// [`RolloutPolicy::restarted_at`] at that time. Another value is a request to try again.
+    /// [`crate::RolloutPolicy::restarted_at`] at that time. Another value is a request to try again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted_at: Option<String>,
     /// The node that has failed.

@@ -6,7 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Wanted;
 use crate::spec::{StandbyClients, StandbySpec};
 use crate::tls::TlsStage;
 
@@ -66,42 +65,5 @@ impl WantedStandby {
     /// The `spec.standby` that members are started with.
     pub fn in_force(&self) -> Option<&StandbySpec> {
         self.substitute.as_ref().or(self.given.as_ref())
-    }
-}
-
-impl Wanted {
-    /// Gives the members the standby's settings that follow from the spec and this record.
-    pub fn follow_standby_record(&mut self, record: Option<&StandbyRecord>) {
-        for (name, _) in self.standby.in_force().into_iter().flat_map(StandbySpec::settings) {
-            self.options.extra.remove(&name);
-        }
-        self.standby.substitute = record.and_then(|it| it.substitute(self.standby.given.as_ref()));
-        self.options
-            .extra
-            .extend(self.standby.in_force().into_iter().flat_map(StandbySpec::settings));
-    }
-}
-
-/// How far a port tells those who have a certificate from those who have none. A later one is stricter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CertificateCheck {
-    /// Nobody is asked for a certificate.
-    None,
-    /// Certificates are verified, but one can also connect without, as in plain text.
-    Optional,
-    /// Nobody can connect without a certificate.
-    Required,
-}
-
-impl TlsStage {
-    /// Whether the client ports or the peer ports check less than in the `other` stage.
-    pub fn checks_less_than(&self, other: &TlsStage) -> bool {
-        let clients =
-            |stage: &TlsStage| match (stage.refuses_strangers(), stage.client_certificates) {
-                (true, _) => CertificateCheck::Required,
-                (false, true) => CertificateCheck::Optional,
-                (false, false) => CertificateCheck::None,
-            };
-        clients(self) < clients(other) || self.peer < other.peer
     }
 }

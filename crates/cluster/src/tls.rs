@@ -18,7 +18,7 @@ pub use quorate_types::tls::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, Health, NodeName, Observed, Wanted, WantedNode};
+use super::{Fault, NodeName};
 
 /// Whether a port uses TLS.
 #[derive(
@@ -71,6 +71,17 @@ impl PeerIdentity {
     pub fn is_common_name(&self) -> bool {
         *self == PeerIdentity::CommonName
     }
+}
+
+/// How far a port tells those who have a certificate from those who have none. A later one is stricter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CertificateCheck {
+    /// Nobody is asked for a certificate.
+    None,
+    /// Certificates are verified, but one can also connect without, as in plain text.
+    Optional,
+    /// Nobody can connect without a certificate.
+    Required,
 }
 
 /// How the ports of all members are set up at one time.
@@ -129,20 +140,24 @@ impl TlsStage {
         self.client == TlsMode::Required && self.requires_certificates()
     }
 
+    /// Whether the client ports or the peer ports check less than in the `other` stage.
+    pub fn checks_less_than(&self, other: &TlsStage) -> bool {
+        self.client_check() < other.client_check() || self.peer < other.peer
+    }
+
+    fn client_check(&self) -> CertificateCheck {
+        if self.refuses_strangers() {
+            CertificateCheck::Required
+        } else if self.client_certificates {
+            CertificateCheck::Optional
+        } else {
+            CertificateCheck::None
+        }
+    }
+
     /// Whether the members need certificates.
     pub fn uses_tls(&self) -> bool {
         (self.peer, self.client) != (TlsMode::Disabled, TlsMode::Disabled)
-    }
-
-    /// The URLs that a node advertises in this stage. Client URLs stay http as long as plain text is
-    /// served, because clients without TLS may take their endpoints from the member list.
-    pub fn addresses(&self, name: &NodeName, node: &WantedNode) -> WantedNode {
-        let has_tls_peer_url = self.peer != TlsMode::Disabled && !self.plain_peers.contains(name);
-        let client_url = |url: &String| with_scheme(url, self.client == TlsMode::Required);
-        WantedNode {
-            peer_url: with_scheme(&node.peer_url, has_tls_peer_url),
-            client_urls: node.client_urls.iter().map(client_url).collect(),
-        }
     }
 
     /// The stage after this one. Peer URLs change in the order of `nodes`.
@@ -207,19 +222,6 @@ pub struct WantedTls {
     pub stage: TlsStage,
     /// The directory in which a node finds [`CA_FILE`], [`SERVER_FILE`] and [`PEER_FILE`].
     pub dir: String,
-}
-
-impl Wanted {
-    /// The same cluster in this stage, with the members' certificates in `dir`.
-    #[must_use]
-    pub fn with_tls(mut self, stage: &TlsStage, dir: &str) -> Wanted {
-        for (name, node) in &mut self.nodes {
-            *node = stage.addresses(name, node);
-        }
-        self.options.tls =
-            stage.uses_tls().then(|| WantedTls { stage: stage.clone(), dir: dir.to_owned() });
-        self
-    }
 }
 
 /// The state of a cluster's TLS. The two stages are the reconciler's memory, and the rest a report.
@@ -354,14 +356,4 @@ impl TlsStatus {
         let previous = std::mem::replace(&mut self.stage, next);
         self.previous_stage = (previous != self.stage).then_some(previous);
     }
-}
-
-/// The nodes in the order in which their peer URLs change, which is with the leader last.
-pub fn nodes_in_moving_order(observed: &Observed) -> Vec<NodeName> {
-    let leader = observed.members.known().and_then(|it| it.leader);
-    let mut nodes: Vec<_> = observed.nodes.iter().collect();
-    nodes.sort_by_key(
-        |(_, node)| matches!(node.health, Health::Answers { member, .. } if Some(member) == leader),
-    );
-    nodes.into_iter().map(|(name, _)| name.clone()).collect()
 }

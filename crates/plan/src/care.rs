@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_cluster::compaction::ObservedCompaction;
 use quorate_cluster::rollout::ObservedRollout;
 use quorate_cluster::{
-    ClusterId, ClusterRecord, MemberId, MemberList, NodeName, Observed, ObservedStore,
-    ObservedUpkeep, ReadResult, Timestamp, UpkeepPolicy, Wanted,
+    ClusterId, ClusterRecord, MemberId, MemberList, NodeName, Observed, ObservedCompaction,
+    ObservedStore, ObservedUpkeep, ReadResult, Timestamp, UpkeepPolicy, Wanted,
 };
 
 use crate::RuleOutcome;

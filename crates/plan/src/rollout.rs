@@ -2,10 +2,11 @@
 //! may get it (safety 49).
 
 use quorate_cluster::rollout::{
-    BackupCoverage, BackupMode, Canary, FailedChange, RolloutRecord, Setup, TestWrite,
+    BackupCoverage, Canary, FailedChange, RolloutRecord, Setup, TestWrite,
 };
 use quorate_cluster::{
-    Alarm, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Wanted,
+    Alarm, BackupMode, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role,
+    Wanted,
 };
 
 use crate::obstacle::Obstacle;

@@ -3,12 +3,11 @@
 //! In the simulated cluster nothing fails: every step succeeds at once, every node that is started
 //! catches up, and time passes while a step waits.
 
-use quorate_cluster::compaction::CompactionProgress;
 use quorate_cluster::rollout::{BackupCoverage, Canary};
 use quorate_cluster::{
-    Alarm, ClusterId, DataOwner, Disk, Evidence, Founding, FoundingId, Health, LedgerEntry,
-    LedgerReason, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, Process,
-    ReadResult, Role, Timestamp, Wanted, founding_member_id,
+    Alarm, ClusterId, CompactionProgress, DataOwner, Disk, Evidence, Founding, FoundingId, Health,
+    LedgerEntry, LedgerReason, Member, MemberId, MemberList, NodeName, Observed, ObservedNode,
+    Process, ReadResult, Role, Timestamp, Wanted, founding_member_id,
 };
 
 use super::member_counts::MemberCounts;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorate_client::{Client, ClientError, LoginResult};
-use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus, ROOT, plan_changes};
-use quorate_cluster::spec::AuthSpec;
+use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus, plan_changes};
+use quorate_cluster::spec::{AuthSpec, ROOT};
 use quorate_cluster::text::decode_text;
 use quorate_cluster::{ClusterId, Fault, Timestamp};
 use quorate_io::clock::Clock;

@@ -2,8 +2,8 @@
 //! status that changes only when something has happened.
 
 use quorate_client::{TimeLimit, peer};
+use quorate_cluster::backup::job::{Comparison, DrillReport, FormerBackups, JobState};
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
-use quorate_cluster::backup_job::{Comparison, DrillReport, FormerBackups, JobState};
 use quorate_cluster::render::caller::ERROR_PREFIX;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::time::{Schedule, format_time, parse_time};

@@ -2,10 +2,10 @@
 //! compaction has freed (safety 56).
 
 use quorate_client::{Client, ClientError, Refusal, TimeLimit};
-use quorate_cluster::compaction::{
-    CompactWhenFull, CompactionProgress, KUBERNETES_KEY, ObservedCompaction,
+use quorate_cluster::{
+    CompactWhenFull, CompactionProgress, KUBERNETES_KEY, Observed, ObservedCompaction, Timestamp,
+    Wanted,
 };
-use quorate_cluster::{Observed, Timestamp, Wanted};
 use quorate_plan::{Compaction, ROOM_PERCENT, may_compact_soon, smallest_quota_bytes};
 
 /// How often that key is looked for while a retention is set.

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_client::{Client, ClientError, Refusal, TimeLimit};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::rollout::{
-    BackupCoverage, BackupMode, Canary, ObservedRollout, Program, RolloutRecord, Setup, TestWrite,
+    BackupCoverage, Canary, ObservedRollout, Program, RolloutRecord, Setup, TestWrite,
 };
 use quorate_cluster::time::parse_time;
 use quorate_cluster::{
-    Health, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Timestamp, Wanted,
+    BackupMode, Health, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Timestamp,
+    Wanted,
 };
 use quorate_plan::proof::{TEST_WRITE_BYTES, needs_test_write};
 

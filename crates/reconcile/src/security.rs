@@ -5,7 +5,6 @@ use std::borrow::Borrow;
 use quorate_cluster::Observed;
 use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus};
 use quorate_cluster::moves::MoveStatus;
-use quorate_cluster::tls::nodes_in_moving_order;
 use quorate_plan::Step;
 use quorate_plan::security::TlsSituation;
 
@@ -24,7 +23,7 @@ pub(crate) async fn advance<E: Executor>(
     let (mut progress, goal) = (recorded.clone(), executor.tls_goal());
     progress.auth = recorded.auth.as_ref().and_then(AuthStatus::without_section);
     // A standby has the users of its source. Those of the spec wait for the promotion.
-    if MoveStatus::of(observed).is_some_and(MoveStatus::refuses_writes) {
+    if observed.move_status().is_some_and(MoveStatus::refuses_writes) {
         progress.auth = recorded.auth.clone().filter(|it| it.phase == AuthPhase::Applied);
     } else if let Some(spec) = executor.spec().auth.clone() {
         let status = progress.auth.insert(recorded.auth.clone().unwrap_or_default());
@@ -54,7 +53,7 @@ pub(crate) async fn advance<E: Executor>(
     if is_auth_enabled == Some(false) && executor.spec().auth.is_none() {
         progress.auth = None;
     }
-    let nodes = &nodes_in_moving_order(observed);
+    let nodes = &observed.nodes_with_leader_last();
     let enables_auth = executor.spec().enables_auth();
     let situation = TlsSituation { goal: &goal, is_settled, enables_auth, is_auth_enabled, nodes };
     progress.move_tls(situation);

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::{Client, ClientError};
-use quorate_cluster::compaction::ObservedCompaction;
 use quorate_cluster::{
-    DataVolume, FULL_VOLUMES_ID, HashVerdict, Health, MemberId, NodeName, Observed, ObservedStore,
-    ObservedUpkeep, Timestamp, Wanted,
+    DataVolume, FULL_VOLUMES_ID, HashVerdict, Health, MemberId, NodeName, Observed,
+    ObservedCompaction, ObservedStore, ObservedUpkeep, Timestamp, Wanted,
 };
 use quorate_io::clock::Clock;
 use quorate_plan::{Shortage, Step, StoreProblem, Upkeep};

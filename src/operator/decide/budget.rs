@@ -129,7 +129,7 @@ mod tests {
             options: EngineOptions::default(),
             remediation: RemediationLimits::on_kubernetes(),
             upkeep: UpkeepPolicy::default(),
-            rollout: quorate_cluster::rollout::RolloutPolicy::default(),
+            rollout: quorate_cluster::RolloutPolicy::default(),
             standby: quorate_cluster::standby::WantedStandby::default(),
             delays: quorate_cluster::Delays::default(),
             is_restored: false,

@@ -2,7 +2,7 @@
 //! that makes the snapshot for a restore. Only these have the store's credentials and keys. Pure: nothing is read or written here.
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_cluster::backup_job::ClusterName;
+use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::render::backup::{
     CREDENTIALS_DIR, CommandLine, IDENTITY_DIR, RESTORE_STATUS_VARIABLE, STORE_CA_DIR,
     STORE_VOLUME_DIR,

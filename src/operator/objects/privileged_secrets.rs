@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
-use quorate_cluster::auth::ROOT;
-use quorate_cluster::spec::ClusterSpec;
+use quorate_cluster::spec::{ClusterSpec, ROOT};
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Map, Value, json};
 

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cluster::rollout::{ObservedRollout, RolloutPolicy};
+use quorate_cluster::rollout::ObservedRollout;
 use quorate_cluster::standby::WantedStandby;
 use quorate_cluster::{
     ClusterId, Delays, Disk, EngineOptions, EtcdFindings, Health, Member, MemberList, Observed,
-    ObservedNode, ObservedUpkeep, Process, ReadResult, RemediationLimits, Role, Timestamp,
-    UpkeepPolicy, Wanted, WantedNode,
+    ObservedNode, ObservedUpkeep, Process, ReadResult, RemediationLimits, Role, RolloutPolicy,
+    Timestamp, UpkeepPolicy, Wanted, WantedNode,
 };
 use quorate_plan::Step;
 use quorate_plan::report::{

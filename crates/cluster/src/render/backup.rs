@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::caller::{Caller, Naming};
 use crate::Timestamp;
-use crate::backup_job::ClusterName;
+use crate::backup::job::ClusterName;
 use crate::spec::{BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec};
 use crate::tls::CA_FILE;
 

@@ -8,14 +8,48 @@ use serde::{Deserialize, Serialize};
 use super::check::{CheckResult, Platform, check_absolute_path};
 use super::kubernetes::{check_entry_count, check_object_name};
 use super::{ClusterSpec, SpecError};
-use crate::auth::{Access, KeyRange, ROOT};
 use crate::tls::PEER_COMMON_NAME;
+
+/// The name of the user and of the role that may do everything.
+pub const ROOT: &str = "root";
 
 /// The most users, roles, roles of a user and permissions of a role. The schema has the same limit.
 const MAX_ENTRIES: usize = 128;
 /// The longest name of a user or role, which is that of a certificate's common name.
 const MAX_NAME_BYTES: usize = 64;
 const MAX_KEY_BYTES: usize = 1024;
+
+/// What a role may do with some keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub enum Access {
+    /// Read, watch and compare.
+    Read,
+    /// Put and delete.
+    Write,
+    /// Both.
+    ReadWrite,
+}
+
+/// The keys of a permission, as in etcd's API.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyRange {
+    /// The first key.
+    pub key: Vec<u8>,
+    /// The first key after the range. It is empty for a single key, and a zero byte for no end.
+    pub end: Vec<u8>,
+}
+
+impl KeyRange {
+    /// All keys that begin with this text.
+    pub fn of_prefix(prefix: &str) -> KeyRange {
+        let mut end = prefix.as_bytes().to_vec();
+        let Some(last) = end.last_mut() else { return KeyRange { key: vec![0], end: vec![0] } };
+        // UTF-8 has no byte 0xff, so this does not overflow.
+        *last += 1;
+        KeyRange { key: prefix.as_bytes().to_vec(), end }
+    }
+}
 
 /// Users, roles and authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

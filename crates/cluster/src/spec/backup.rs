@@ -8,7 +8,7 @@ use super::check::{CheckResult, MAX_JSON_INTEGER, Platform, check_range};
 use super::kubernetes::{check_entry_count, check_resources};
 use super::store::{IdentitySource, StoreSpec};
 use super::{ClusterSpec, ResourcesSpec, SpecError};
-use crate::backup_job::Timeline;
+use crate::backup::job::Timeline;
 use crate::time::{Schedule, parse_time};
 use crate::{ClusterId, Timestamp};
 

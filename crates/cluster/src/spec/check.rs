@@ -13,14 +13,14 @@ use crate::{ConfigFileKey, SettingError, canonical_value, find_setting};
 pub(super) type CheckResult = Result<(), SpecError>;
 
 /// The port that members connect to, if the spec does not name one.
-pub(super) const DEFAULT_PEER_PORT: u16 = 2380;
+pub(crate) const DEFAULT_PEER_PORT: u16 = 2380;
 
 /// The largest number of client ports of a node. The schema has the same limit.
 const MAX_CLIENT_PORTS: usize = 9;
 
 /// The ports of a node whose host the spec names: the peer port, `None` for the default, and the
 /// client ports.
-pub(super) fn ports_on_host(spec: &ClusterSpec, node: &NodeSpec) -> (Option<u16>, Vec<u16>) {
+pub(crate) fn ports_on_host(spec: &ClusterSpec, node: &NodeSpec) -> (Option<u16>, Vec<u16>) {
     let clients = node.client_ports.as_ref().or(spec.client_ports.as_ref());
     (node.peer_port.or(spec.peer_port), clients.cloned().unwrap_or_else(|| vec![2379]))
 }

@@ -1,8 +1,6 @@
 //! `spec.external`: a cluster whose members somebody else runs, and for which agents only take backups
 //! and do the upkeep.
 
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +8,7 @@ use super::check::{
     CheckResult, MAX_JSON_INTEGER, Platform, check_absolute_path, check_range, checked_address,
 };
 use super::{ClusterSpec, EtcdCluster, MaintenanceSpec, SpecError, size};
-use crate::{ClusterId, Wanted, checked_url};
+use crate::{ClusterId, checked_url};
 
 /// The most endpoints. The schema has the same limit.
 const MAX_ENDPOINTS: usize = 32;
@@ -163,16 +161,10 @@ fn check_other_fields(spec: &ClusterSpec) -> CheckResult {
 }
 
 impl EtcdCluster {
-    /// Fills in every default of a spec with `external`. The nodes are those of the live member list,
-    /// so there are none yet.
-    ///
-    /// # Errors
-    ///
-    /// A value is not possible.
-    pub fn resolve_external(&self) -> Result<Wanted, SpecError> {
+    /// Checks whether an agent of external members can follow this spec.
+    pub(crate) fn check_for_external_members(&self) -> CheckResult {
         self.check_values()?;
-        self.spec.check_platform(Platform::Hosts)?;
-        Ok(Wanted::external(&self.metadata.name, BTreeMap::new(), self.spec.upkeep_policy()))
+        self.spec.check_platform(Platform::Hosts)
     }
 
     /// Refuses a spec with `external` where members would be run.

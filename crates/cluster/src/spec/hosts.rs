@@ -87,7 +87,7 @@ impl HostsSpec {
     }
 
     /// The further address for clients, in a spec whose values were checked.
-    pub(super) fn client_listen_ip(&self) -> Option<IpAddr> {
+    pub(crate) fn client_listen_ip(&self) -> Option<IpAddr> {
         let ip: IpAddr = self.client_listen_address.as_ref()?.parse().ok()?;
         (ip.is_loopback() || ip.is_unspecified()).then_some(ip)
     }

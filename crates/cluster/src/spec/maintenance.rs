@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{CheckResult, MAX_JSON_INTEGER, YEAR_SECONDS, check_range};
 use super::{ClusterSpec, SpecError, size};
-use crate::compaction::{CompactWhenFull, CompactionPolicy};
-use crate::{DailyWindow, UpkeepPolicy, parse_duration_nanos};
+use crate::{CompactWhenFull, CompactionPolicy, DailyWindow, UpkeepPolicy, parse_duration_nanos};
 
 /// The upkeep of the members' stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -84,7 +83,7 @@ impl MaintenanceSpec {
 
 impl ClusterSpec {
     /// `spec.maintenance` with its defaults filled in, in a spec whose values were checked.
-    pub(super) fn upkeep_policy(&self) -> UpkeepPolicy {
+    pub(crate) fn upkeep_policy(&self) -> UpkeepPolicy {
         let (spec, default) =
             (self.maintenance.clone().unwrap_or_default(), UpkeepPolicy::default());
         let given = spec.defragmentation.unwrap_or_default();

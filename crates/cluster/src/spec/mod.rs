@@ -21,6 +21,7 @@ mod auth;
 mod backup;
 mod changes;
 mod check;
+mod cluster;
 mod error;
 mod external;
 mod hosts;
@@ -30,7 +31,6 @@ mod maintenance;
 mod null_fields;
 mod protection;
 mod read;
-mod resolve;
 mod rollout;
 mod size;
 mod standby;
@@ -39,11 +39,15 @@ mod tls;
 
 use std::collections::BTreeMap;
 
-pub use auth::{AuthSpec, PasswordSecretSpec, PermissionSpec, RoleSpec, UserSpec};
+pub use auth::{
+    Access, AuthSpec, KeyRange, PasswordSecretSpec, PermissionSpec, ROOT, RoleSpec, UserSpec,
+};
 pub use backup::{
     BackupSpec, EncryptionSpec, KeepSpec, NEVER, RestorePointSpec, RestoreSourceSpec, RestoreSpec,
 };
+pub(crate) use check::{DEFAULT_PEER_PORT, ports_on_host};
 pub use check::{is_reserved_setting, is_tls_setting, reserved_settings};
+pub use cluster::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
 pub use error::SpecError;
 pub use external::ExternalSpec;
 pub use hosts::{CertificateCopySpec, HostsSpec, NODE_ADDRESS};
@@ -58,7 +62,6 @@ pub use kubernetes::{
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use null_fields::NullFields;
 pub use read::{parse_cluster_file, parse_saved_spec};
-pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
 pub use rollout::RolloutSpec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -421,4 +424,11 @@ pub struct RemediationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1000))]
     pub keep_aside: Option<u64>,
+}
+
+impl ClusterSpec {
+    /// `options.quotaBackendBytes`.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        self.options.as_ref()?.quota_backend_bytes
+    }
 }

@@ -3,7 +3,7 @@
 
 use super::check::CheckResult;
 use super::{BackupSpec, ClusterSpec, EncryptionSpec, SpecError};
-use crate::{Defaults, Wanted};
+use crate::Defaults;
 
 impl ClusterSpec {
     /// The spec that comes into force if this one is accepted. It has the protections of `in_force`
@@ -78,25 +78,6 @@ impl ClusterSpec {
             "make a key with `age-keygen` and name it as encryption.identityFile (on Kubernetes, \
              encryption.identitySecret), or write encryption: {enabled: false}",
         ))
-    }
-
-    /// The same on one machine and on hosts, where certificates cannot be a default: each host needs
-    /// the CA first. `wanted` is this spec with its defaults.
-    ///
-    /// # Errors
-    ///
-    /// Also if a cluster with the safe defaults would serve other machines, and has no `tls`.
-    pub fn check_with_defaults_on_hosts(&self, wanted: &Wanted) -> CheckResult {
-        if wanted.defaults == Defaults::Safe && self.tls.is_none() && !wanted.is_on_loopback() {
-            return Err(SpecError::at(
-                "spec.tls",
-                "without this, whoever reaches a new cluster could read and delete all its keys",
-                "write tls: {} (for several hosts, run `quorate create-ca` and copy its file to \
-                 each), or choose plain text with tls: {peer: {mode: Disabled}, client: {mode: \
-                 Disabled}}",
-            ));
-        }
-        self.check_with_defaults(wanted.defaults)
     }
 }
 

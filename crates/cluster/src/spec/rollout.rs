@@ -1,11 +1,10 @@
-//! `spec.rollout`: its fields, their checks and their defaults.
+//! `spec.rollout`: its fields and their checks.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::SpecError;
 use super::check::{CheckResult, check_range};
-use super::{ClusterSpec, SpecError};
-use crate::rollout::{BackupMode, RolloutPolicy};
 
 /// How a change of the image, the binary or the settings reaches the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,21 +33,5 @@ impl RolloutSpec {
             return Err(SpecError::at("spec.rollout.restartedAt", what, fix));
         }
         check_range("spec.rollout.canarySeconds", self.canary_seconds, 0, 86_400)
-    }
-}
-
-impl ClusterSpec {
-    /// `spec.rollout` with its defaults filled in.
-    pub fn rollout_policy(&self) -> RolloutPolicy {
-        let given = self.rollout.clone().unwrap_or_default();
-        let backup = self.backup.as_ref().filter(|_| given.wait_for_backup != Some(false));
-        RolloutPolicy {
-            canary_seconds: given.canary_seconds.unwrap_or(RolloutPolicy::default().canary_seconds),
-            backups: backup.map(|it| match it.changes_seconds() {
-                0 => BackupMode::FullsOnly,
-                _ => BackupMode::Continuous,
-            }),
-            restarted_at: given.restarted_at,
-        }
     }
 }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_cluster::compaction::CompactWhenFull;
 use quorate_cluster::spec::{
     AccessMode, DeletionPolicy, EMBEDDED_VERSION, Engine, NodePorts, RemediationSpec, Storage,
     UpdateStrategy, check_same_cluster, default_local_cluster, parse_cluster_file,
 };
-use quorate_cluster::{NodeName, RemediationLimits, Wanted, WantedNode};
+use quorate_cluster::{CompactWhenFull, NodeName, RemediationLimits, Wanted, WantedNode};
 
 fn sample(name: &str) -> quorate_cluster::spec::EtcdCluster {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/samples").join(name);

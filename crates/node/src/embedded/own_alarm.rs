@@ -7,8 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::compaction::{CompactWhenFull, KUBERNETES_KEY, ObservedCompaction};
-use quorate_cluster::{Alarm, FULL_VOLUMES_ID, MemberId, ObservedStore, UpkeepPolicy};
+use quorate_cluster::{
+    Alarm, CompactWhenFull, FULL_VOLUMES_ID, KUBERNETES_KEY, MemberId, ObservedCompaction,
+    ObservedStore, UpkeepPolicy,
+};
 use quorate_engine::api::Api;
 use quorate_engine::apply::{Operation, State};
 use quorate_engine::raft::RaftNode;

@@ -34,7 +34,7 @@ use futures_util::future::{BoxFuture, OptionFuture, join};
 use job::Job;
 pub(crate) use options::StandbyOptions;
 use parking_lot::Mutex;
-use quorate_cluster::standby::CertificateCheck;
+use quorate_cluster::tls::CertificateCheck;
 use quorate_cluster::with_root_cause;
 use quorate_engine::api::{Mover, Treatment};
 use quorate_engine::api_error::ApiError;

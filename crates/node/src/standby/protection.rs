@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use quorate_client::ClientError;
 use quorate_cluster::render::NodeConfig;
-use quorate_cluster::standby::CertificateCheck;
-use quorate_cluster::tls::with_scheme;
+use quorate_cluster::tls::{CertificateCheck, with_scheme};
 use quorate_cluster::{Fault, FixedBy};
 use quorate_engine::apply::moves::MoveState;
 use tokio::time::sleep;

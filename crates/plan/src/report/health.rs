@@ -33,7 +33,7 @@ impl ClusterHealth {
         let Situation { observed, step, facts, .. } = situation;
         let is_changing = *step != Step::Done
             || facts.shutdown.is_some()
-            || MoveStatus::of(observed).is_some_and(MoveStatus::is_under_way)
+            || observed.move_status().is_some_and(MoveStatus::is_under_way)
             || facts.services.is_moving_tls()
             || facts.services.auth_phase() == AuthPhase::Applying;
         match observed.members.known() {

@@ -106,7 +106,7 @@ impl Report {
             counts.healthy += facts.external.count_voters_out_of_reach();
             counts.tolerance = counts.healthy.saturating_sub(counts.quorum);
         }
-        let moves = MoveStatus::of(observed).cloned();
+        let moves = observed.move_status().cloned();
         let is_superseded = (!observed.stores.is_empty()).then(|| {
             store_problem == Some(StoreProblem::Fenced)
                 || moves.as_ref().is_some_and(|it| it.phase == MovePhase::HandedOver)

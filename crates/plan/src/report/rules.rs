@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::compaction::CompactWhenFull;
-use quorate_cluster::moves::{MovePhase, MoveStatus};
+use quorate_cluster::moves::MovePhase;
 use quorate_cluster::tls::{TlsFault, TlsFaultKind, TlsStatus};
-use quorate_cluster::{CallRefusal, NodeName, ReadResult, RefusalKind, quorum};
+use quorate_cluster::{CallRefusal, CompactWhenFull, NodeName, ReadResult, RefusalKind, quorum};
 
 use super::facts::Situation;
 use super::sentence::describe_stall;
@@ -214,7 +213,7 @@ fn users(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
 }
 
 fn moves(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
-    let Some(status) = MoveStatus::of(observed) else { return Vec::new() };
+    let Some(status) = observed.move_status() else { return Vec::new() };
     let is_handed_over = status.phase == MovePhase::HandedOver;
     let kind = if is_handed_over { ProblemKind::HandedOver } else { ProblemKind::Standby };
     let problems = status.faults().into_iter().map(|fault| match fault.fix {

@@ -1,6 +1,6 @@
 //! The first line of the status: the state of a cluster in one sentence.
 
-use quorate_cluster::moves::{MovePhase, MoveStatus};
+use quorate_cluster::moves::MovePhase;
 use quorate_cluster::{Observed, ReadResult};
 
 use super::facts::Situation;
@@ -41,7 +41,7 @@ pub(super) fn first_line(
         return format!("{name} refuses writes: {}", alarm.render(platform));
     }
     let mut line = describe_health(situation, health, counts);
-    let moves = MoveStatus::of(observed);
+    let moves = observed.move_status();
     match moves {
         Some(it) if it.phase == MovePhase::HandedOver => {
             return format!("{name} does not serve: it was {}.", it.describe_phase());

@@ -3,8 +3,9 @@
 //! kube-apiserver writes a key before it compacts, and `NOSPACE` refuses that write. Without this
 //! rule, a cluster that its history has filled would refuse writes until a person acts.
 
-use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress};
-use quorate_cluster::{Alarm, Observed, ObservedStore, Wanted};
+use quorate_cluster::{
+    Alarm, CompactWhenFull, CompactionProgress, Observed, ObservedStore, Wanted,
+};
 
 use crate::RuleOutcome;
 use crate::space::{ROOM_PERCENT, quota_bytes};

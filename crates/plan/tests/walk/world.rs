@@ -279,7 +279,7 @@ impl World {
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
             upkeep: UpkeepPolicy::default(),
-            rollout: quorate_cluster::rollout::RolloutPolicy::default(),
+            rollout: quorate_cluster::RolloutPolicy::default(),
             standby: quorate_cluster::standby::WantedStandby::default(),
             delays: quorate_cluster::Delays::default(),
             is_restored: false,

@@ -1,8 +1,8 @@
 //! The upkeep of members that somebody else runs, and a member's end of its own alarm.
 
-use quorate_cluster::compaction::{CompactWhenFull, ObservedCompaction};
 use quorate_cluster::{
-    Alarm, ClusterId, DataVolume, EtcdRelease, MemberId, ObservedStore, UpkeepPolicy,
+    Alarm, ClusterId, CompactWhenFull, DataVolume, EtcdRelease, MemberId, ObservedCompaction,
+    ObservedStore, UpkeepPolicy,
 };
 use quorate_plan::Step;
 use quorate_plan::care::{CareStep, end_own_alarm, next_step};

@@ -1,8 +1,9 @@
 //! When history is compacted to keep room in the quota, and how much of it.
 
-use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress, ObservedCompaction};
 use quorate_cluster::moves::{MovePhase, MoveStatus};
-use quorate_cluster::{Alarm, MemberId, ObservedStore};
+use quorate_cluster::{
+    Alarm, CompactWhenFull, CompactionProgress, MemberId, ObservedCompaction, ObservedStore,
+};
 use quorate_plan::report::{Facts, ProblemKind, Report};
 use quorate_plan::{Step, may_compact_soon};
 

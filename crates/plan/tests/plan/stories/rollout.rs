@@ -1,7 +1,7 @@
 //! How a change is judged by its canary, and what it waits for.
 
-use quorate_cluster::rollout::{BackupCoverage, BackupMode, Canary, Program, Setup, TestWrite};
-use quorate_cluster::{Alarm, ExitKind, Process, Timestamp};
+use quorate_cluster::rollout::{BackupCoverage, Canary, Program, Setup, TestWrite};
+use quorate_cluster::{Alarm, BackupMode, ExitKind, Process, Timestamp};
 use quorate_plan::judge_rollout;
 use quorate_plan::proof::needs_test_write;
 

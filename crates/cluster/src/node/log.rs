@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterId;
+use crate::ClusterId;
 
 /// The last entry of a log. Of two logs of a cluster, the one with the greater end has every
 /// committed entry that the other has (Raft thesis §3.6.1).

@@ -48,7 +48,7 @@ pub struct CompactionPolicy {
     /// `spec.maintenance.compactWhenFull` as it is written.
     written: Option<CompactWhenFull>,
     /// Whether the settings have an `auto-compaction-retention`.
-    has_retention: bool,
+    pub(crate) has_retention: bool,
 }
 
 impl CompactionPolicy {
@@ -73,14 +73,6 @@ impl CompactionPolicy {
             }
             Defaults::Former => (written.unwrap_or_default(), None),
         };
-    }
-}
-
-impl crate::Wanted {
-    /// The value of `auto-compaction-retention`, if it keeps any history.
-    pub fn retention(&self) -> Option<&str> {
-        let value = self.options.extra.get("auto-compaction-retention");
-        value.filter(|_| self.upkeep.compaction.has_retention).map(String::as_str)
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MemberId, Timestamp};
+use crate::{MemberId, Timestamp};
 
 /// The reason why a node's process ended or refused to start.
 ///

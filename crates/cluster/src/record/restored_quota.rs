@@ -22,13 +22,6 @@ impl Founding {
     }
 }
 
-impl ClusterSpec {
-    /// `options.quotaBackendBytes`.
-    pub fn quota_bytes(&self) -> Option<u64> {
-        self.options.as_ref()?.quota_backend_bytes
-    }
-}
-
 impl Wanted {
     /// Gives the members [`Founding::default_quota_bytes`], unless `spec` has a quota. The engines' own
     /// default is not written out. This can be called again with other values.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::moves::MoveStatus;
-use super::{Fence, MemberId};
+use crate::moves::MoveStatus;
+use crate::{Fence, MemberId};
 
 /// The ID under which `NOSPACE` is raised for full volumes. The IDs of members are hashes.
 pub const FULL_VOLUMES_ID: MemberId = MemberId(1);

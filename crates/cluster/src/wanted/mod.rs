@@ -1,7 +1,11 @@
 //! The cluster that is wanted: the spec with every default filled in and every address known.
 //!
-//! The planner, the renderer and the executors use only these types. [`super::spec`] has the type
-//! of the cluster file, `EtcdCluster`, from which they are made.
+//! The planner, the renderer and the executors use only these types. [`crate::spec`] has the type
+//! of the cluster file, `EtcdCluster`, from which `resolve` makes them.
+
+mod delays;
+mod resolve;
+mod rollout;
 
 use core::net::IpAddr;
 use std::borrow::Cow;
@@ -9,11 +13,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::rollout::RolloutPolicy;
-use super::spec::ClusterSpec;
-use super::standby::WantedStandby;
-use super::tls::WantedTls;
-use super::{Defaults, Delays, NodeName, UpkeepPolicy};
+pub use self::delays::Delays;
+pub use self::rollout::{BackupMode, RolloutPolicy};
+use crate::standby::{StandbyRecord, WantedStandby};
+use crate::tls::{TlsMode, TlsStage, WantedTls, with_scheme};
+use crate::{Defaults, NodeName, UpkeepPolicy};
 
 /// How long the first node may take to download and restore a snapshot, which shows no progress
 /// from outside.
@@ -62,11 +66,52 @@ impl Wanted {
             remediation: RemediationLimits { enabled: false, ..RemediationLimits::default() },
             delays: Delays::default(),
             upkeep: UpkeepPolicy { raises_no_space: false, hash_check_seconds: 0, ..upkeep },
-            rollout: ClusterSpec::default().rollout_policy(),
+            rollout: RolloutPolicy::default(),
             standby: WantedStandby::default(),
             is_restored: false,
             defaults: Defaults::Former,
         }
+    }
+
+    /// Changes all that follows from the cluster's defaults. It can be called again with other ones.
+    pub fn follow_defaults(&mut self, defaults: Defaults) {
+        self.defaults = defaults;
+        self.upkeep.compaction.follow_defaults(defaults);
+    }
+
+    /// Gives the members the standby's settings that follow from the spec and this record.
+    pub fn follow_standby_record(&mut self, record: Option<&StandbyRecord>) {
+        if let Some(former) = self.standby.in_force() {
+            for (name, _) in former.settings() {
+                self.options.extra.remove(&name);
+            }
+        }
+
+        let given = self.standby.given.as_ref();
+        self.standby.substitute = record.and_then(|record| record.substitute(given));
+        if let Some(in_force) = self.standby.in_force() {
+            self.options.extra.extend(in_force.settings());
+        }
+    }
+
+    /// The same cluster in this stage, with the members' certificates in `dir`.
+    #[must_use]
+    pub fn with_tls(mut self, stage: &TlsStage, dir: &str) -> Wanted {
+        for (name, node) in &mut self.nodes {
+            *node = node.in_tls_stage(name, stage);
+        }
+
+        self.options.tls =
+            stage.uses_tls().then(|| WantedTls { stage: stage.clone(), dir: dir.to_owned() });
+        self
+    }
+
+    /// The value of `auto-compaction-retention`, if it keeps any history.
+    pub fn retention(&self) -> Option<&str> {
+        if !self.upkeep.compaction.has_retention {
+            return None;
+        }
+        self.options.extra.get("auto-compaction-retention").map(String::as_str)
     }
 
     /// Whether no other machine can reach any node.
@@ -102,6 +147,22 @@ pub struct WantedNode {
     pub peer_url: String,
     /// The URLs that it listens on and advertises for clients. Never empty.
     pub client_urls: Vec<String>,
+}
+
+impl WantedNode {
+    /// The URLs that the node with this name advertises in a stage. Client URLs stay http as long as
+    /// plain text is served, because clients without TLS may take their endpoints from the member list.
+    #[must_use]
+    pub fn in_tls_stage(&self, name: &NodeName, stage: &TlsStage) -> WantedNode {
+        let has_tls_peer_url = stage.peer != TlsMode::Disabled && !stage.plain_peers.contains(name);
+        let has_tls_client_urls = stage.client == TlsMode::Required;
+
+        let client_urls = self.client_urls.iter().map(|url| with_scheme(url, has_tls_client_urls));
+        WantedNode {
+            peer_url: with_scheme(&self.peer_url, has_tls_peer_url),
+            client_urls: client_urls.collect(),
+        }
+    }
 }
 
 /// Settings of the engine. Where one is `None`, the engine uses its own default.

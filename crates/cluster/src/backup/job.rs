@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterId, MemberId, Timestamp};
+use crate::{ClusterId, MemberId, Timestamp};
 
 /// What the job and `quorate backup verify` say of a cluster with such keys.
 pub const V2_KEYS_WARNING: &str = "the cluster has keys of etcd's v2 API, which are missing from the backups; move them to the v3 API";

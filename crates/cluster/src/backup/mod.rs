@@ -1,4 +1,7 @@
 //! What a reconciler reports of a cluster's backups, and of its restore. Times are written as in RFC 3339.
+//! [`job`] has what the backup job reports to it.
+
+pub mod job;
 
 use std::fmt;
 

@@ -1,14 +1,20 @@
-//! What is wanted and observed for the upkeep of the members' stores: their defragmentation, and
-//! the alarm `NOSPACE` (safety 47, 48).
+//! What is wanted and observed for the upkeep of the members' stores: their defragmentation, their
+//! compaction, and the alarm `NOSPACE` (safety 47, 48).
+
+mod compaction;
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::civil::Time;
 use serde::{Deserialize, Serialize};
 
-use super::compaction::{CompactionPolicy, ObservedCompaction};
-use super::tls::EndingCertificate;
-use super::{MemberId, NodeName, ObservedStore, Timestamp};
+pub use self::compaction::{
+    CompactWhenFull, CompactionPolicy, CompactionProgress, KUBERNETES_KEY, ObservedCompaction,
+};
+pub use self::store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
+use crate::tls::EndingCertificate;
+use crate::{MemberId, NodeName, Timestamp};
 
 const MINUTES_PER_DAY: u64 = 24 * 60;
 

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::tls::TlsReport;
-use super::{DataOwner, DataVolume, Disk, EtcdFindings, Exit, Incarnation, MemberId};
+use crate::tls::TlsReport;
+use crate::{DataOwner, DataVolume, Disk, EtcdFindings, Exit, Incarnation, MemberId};
 
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -5,12 +5,14 @@
 //! The record is persisted before the action that it describes. A crash between the two can leave a
 //! record of an action that was not carried out, but never an action without a record.
 
+mod restored_quota;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::backup::RestoreStatus;
-use super::{
+use crate::backup::RestoreStatus;
+use crate::{
     ClusterId, FoundingId, MemberId, NodeName, Timestamp, Wanted, founding_cluster_id,
     founding_member_id,
 };

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::auth::AuthStatus;
-use super::spec::{BackupSpec, ClusterSpec};
-use super::{Defaults, Wanted};
+use crate::auth::AuthStatus;
+use crate::spec::{BackupSpec, ClusterSpec};
+use crate::{Defaults, Wanted};
 
 /// Tells a node to leave etcd's v2 API off unless it has keys, if it is `true`. This is no setting, because
 /// a release that does not know a setting cannot read a configuration that has it. It keeps the name under
