@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckResult, Platform, check_absolute_path};
+use super::check::{CheckResult, SpecTarget, check_absolute_path};
 use super::kubernetes::{check_entry_count, check_object_name};
 use super::{ClusterSpec, SpecError};
 use crate::tls::PEER_COMMON_NAME;
@@ -243,9 +243,9 @@ impl ClusterSpec {
         Ok(())
     }
 
-    pub(super) fn check_auth_platform(&self, platform: Platform) -> CheckResult {
+    pub(super) fn check_auth_platform(&self, target: SpecTarget) -> CheckResult {
         for (at, user) in self.auth.iter().flat_map(|it| &it.users).enumerate() {
-            platform.check_alternatives(
+            target.check_alternatives(
                 &format!("spec.auth.users[{at}]"),
                 ("passwordSecret", user.password_secret.is_some()),
                 ("passwordFile", user.password_file.is_some()),

@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckResult, MAX_JSON_INTEGER, Platform, check_range};
+use super::check::{CheckResult, MAX_JSON_INTEGER, SpecTarget, check_range};
 use super::kubernetes::{check_entry_count, check_resources};
 use super::store::{IdentitySource, StoreSpec};
 use super::{ClusterSpec, ResourcesSpec, SpecError};
@@ -350,14 +350,14 @@ impl ClusterSpec {
         self.restore.as_ref().map_or(Ok(()), RestoreSpec::check)
     }
 
-    pub(super) fn check_store_platform(&self, platform: Platform) -> CheckResult {
+    pub(super) fn check_store_platform(&self, target: SpecTarget) -> CheckResult {
         if let Some(backup) = &self.backup {
-            backup.store.check_platform("spec.backup.store", platform)?;
-            backup.identity().check_platform("spec.backup.encryption", platform)?;
+            backup.store.check_platform("spec.backup.store", target)?;
+            backup.identity().check_platform("spec.backup.encryption", target)?;
         }
         if let Some(RestoreSpec { from, .. }) = &self.restore {
-            from.store.check_platform("spec.restore.from.store", platform)?;
-            from.identity().check_platform("spec.restore.from", platform)?;
+            from.store.check_platform("spec.restore.from.store", target)?;
+            from.identity().check_platform("spec.restore.from", target)?;
         }
         Ok(())
     }

@@ -71,12 +71,12 @@ impl EtcdCluster {
 
 /// Where a spec is followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Platform {
+pub(super) enum SpecTarget {
     Kubernetes,
     Hosts,
 }
 
-impl Platform {
+impl SpecTarget {
     /// Refuses the one of two fields that this platform does not have. Each comes with its name
     /// and whether it is given. It is not ignored, because it says where data or a secret is.
     pub(super) fn check_alternatives(
@@ -86,8 +86,8 @@ impl Platform {
         on_hosts: (&str, bool),
     ) -> CheckResult {
         let ((field, is_given), (instead, _), what) = match self {
-            Platform::Kubernetes => (on_hosts, on_kubernetes, "this is for hosts outside of"),
-            Platform::Hosts => (on_kubernetes, on_hosts, "this needs"),
+            SpecTarget::Kubernetes => (on_hosts, on_kubernetes, "this is for hosts outside of"),
+            SpecTarget::Hosts => (on_kubernetes, on_hosts, "this needs"),
         };
         if !is_given {
             return Ok(());
@@ -99,11 +99,11 @@ impl Platform {
 
 impl ClusterSpec {
     /// Refuses the fields that only the other platform could follow.
-    pub(super) fn check_platform(&self, platform: Platform) -> CheckResult {
-        self.tls_issuer().check_platform(platform == Platform::Kubernetes)?;
-        self.check_auth_platform(platform)?;
-        self.standby.as_ref().map_or(Ok(()), |it| it.check_platform(platform))?;
-        self.check_store_platform(platform)
+    pub(super) fn check_platform(&self, target: SpecTarget) -> CheckResult {
+        self.tls_issuer().check_platform(target == SpecTarget::Kubernetes)?;
+        self.check_auth_platform(target)?;
+        self.standby.as_ref().map_or(Ok(()), |it| it.check_platform(target))?;
+        self.check_store_platform(target)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::check::Platform;
+use super::check::SpecTarget;
 use super::{API_VERSION, ClusterSpec, EtcdCluster, KIND, Metadata, SpecError};
 use crate::NodeName;
 
@@ -108,7 +108,7 @@ impl EtcdCluster {
     pub(crate) fn check_on_hosts(&self) -> Result<(), SpecError> {
         self.refuse_external()?;
         self.check_values()?;
-        self.spec.check_platform(Platform::Hosts)
+        self.spec.check_platform(SpecTarget::Hosts)
     }
 
     /// Checks whether this spec can be followed on Kubernetes.
@@ -119,7 +119,7 @@ impl EtcdCluster {
     pub fn check_on_kubernetes(&self) -> Result<(), SpecError> {
         self.refuse_external()?;
         self.check_values()?;
-        self.spec.check_platform(Platform::Kubernetes)?;
+        self.spec.check_platform(SpecTarget::Kubernetes)?;
         if self.spec.nodes.is_some() {
             let what = "nodes is for hosts outside of Kubernetes";
             return Err(SpecError::at("spec.nodes", what, "write replicas: 3 instead"));

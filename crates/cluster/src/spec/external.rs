@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::check::{
-    CheckResult, MAX_JSON_INTEGER, Platform, check_absolute_path, check_range, checked_address,
+    CheckResult, MAX_JSON_INTEGER, SpecTarget, check_absolute_path, check_range, checked_address,
 };
 use super::{ClusterSpec, EtcdCluster, MaintenanceSpec, SpecError, size};
 use crate::{ClusterId, checked_url};
@@ -164,7 +164,7 @@ impl EtcdCluster {
     /// Checks whether an agent of external members can follow this spec.
     pub(crate) fn check_for_external_members(&self) -> CheckResult {
         self.check_values()?;
-        self.spec.check_platform(Platform::Hosts)
+        self.spec.check_platform(SpecTarget::Hosts)
     }
 
     /// Refuses a spec with `external` where members would be run.

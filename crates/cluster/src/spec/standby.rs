@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::check_schedule;
-use super::check::{CheckResult, Platform, check_absolute_path};
+use super::check::{CheckResult, SpecTarget, check_absolute_path};
 use super::kubernetes::check_entry_count;
 use super::store::check_optional_name;
 use super::{ClusterSpec, Engine, SpecError};
@@ -153,9 +153,9 @@ impl StandbySpec {
         check_schedule("spec.standby.compareSchedule", self.compare_schedule.as_deref())
     }
 
-    pub(super) fn check_platform(&self, platform: Platform) -> CheckResult {
+    pub(super) fn check_platform(&self, target: SpecTarget) -> CheckResult {
         let (secret, dir) = (self.credentials_secret.is_some(), self.credentials_dir.is_some());
-        platform.check_alternatives(
+        target.check_alternatives(
             "spec.standby",
             ("credentialsSecret", secret),
             ("credentialsDir", dir),

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SpecError;
-use super::check::{CheckResult, Platform, check_absolute_path};
+use super::check::{CheckResult, SpecTarget, check_absolute_path};
 use super::kubernetes::check_object_name;
 
 /// Where backups are kept. Give one of the fields.
@@ -140,20 +140,20 @@ impl StoreSpec {
         bucket.check(&format!("{path}.{field}"))
     }
 
-    pub(super) fn check_platform(&self, path: &str, platform: Platform) -> CheckResult {
+    pub(super) fn check_platform(&self, path: &str, target: SpecTarget) -> CheckResult {
         let (volume, dir) = (self.volume_claim.is_some(), self.path.is_some());
-        platform.check_alternatives(path, ("volumeClaim", volume), ("path", dir))?;
+        target.check_alternatives(path, ("volumeClaim", volume), ("path", dir))?;
         let Some((field, _, it)) = self.bucket() else { return Ok(()) };
         let path = format!("{path}.{field}");
-        platform.check_alternatives(
+        target.check_alternatives(
             &path,
             ("credentialsSecret", it.credentials_secret.is_some()),
             ("credentialsFile", it.credentials_file.is_some()),
         )?;
         let (secret, file) = (it.ca_secret.is_some(), it.ca_file.is_some());
-        platform.check_alternatives(&path, ("caSecret", secret), ("caFile", file))?;
+        target.check_alternatives(&path, ("caSecret", secret), ("caFile", file))?;
         let has_credentials = it.credentials_secret.is_some() || it.cloud_identity == Some(true);
-        if platform == Platform::Kubernetes && !has_credentials {
+        if target == SpecTarget::Kubernetes && !has_credentials {
             let fix = "name a credentialsSecret, or write cloudIdentity: true";
             return Err(SpecError::at(path, "there are no credentials", fix));
         }
@@ -236,9 +236,9 @@ impl IdentitySource<'_> {
         check_absolute_path(&format!("{path}.identityFile"), self.file)
     }
 
-    pub(super) fn check_platform(self, path: &str, platform: Platform) -> CheckResult {
+    pub(super) fn check_platform(self, path: &str, target: SpecTarget) -> CheckResult {
         let (secret, file) = (self.secret.is_some(), self.file.is_some());
-        platform.check_alternatives(path, ("identitySecret", secret), ("identityFile", file))
+        target.check_alternatives(path, ("identitySecret", secret), ("identityFile", file))
     }
 }
 
