@@ -6,6 +6,7 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use crossterm::terminal;
 use quorate_client::Credentials;
+use quorate_cluster::text::decode_text;
 
 use super::prelude::*;
 use super::tls_args::TlsArgs;
@@ -54,9 +55,11 @@ impl LoginArgs {
 }
 
 fn read_password_line() -> Result<String, BadInput> {
-    let mut line = String::new();
-    match io::stdin().lock().take(MAX_PASSWORD_LINE_BYTES).read_line(&mut line) {
-        Ok(1..) => Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into()),
+    let mut line = Vec::new();
+    let read = io::stdin().lock().take(MAX_PASSWORD_LINE_BYTES).read_until(b'\n', &mut line);
+
+    match (read, decode_text(&line)) {
+        (Ok(1..), Ok(line)) => Ok(line.trim_end_matches(['\r', '\n']).into()),
         _ => refuse!(
             "--user needs a password; set ETCDCTL_PASSWORD, or pass a line of UTF-8 on standard \
              input"

@@ -3,10 +3,13 @@
 //!
 //! Such files are not always plain UTF-8. An editor may save a byte order mark or UTF-16, and a
 //! text may have a no-break space that was copied from a web page, or the full-width colon of a
-//! Japanese keyboard. [`decode_text`] recognises the encoding. [`look_alikes`] finds such
+//! Japanese keyboard. [`decode_text`] follows the mark. [`look_alikes`] finds such
 //! characters, so that an error message can name the wrong character and its position.
 
+use std::borrow::Cow;
 use std::fmt;
+
+use encoding_rs::{DecoderResult, UTF_8};
 
 /// The size of the largest file that is read: 4 MiB. A Kubernetes object has at most 1.5 MiB, and a
 /// file that a person writes is far smaller.
@@ -35,17 +38,20 @@ pub enum TextError {
         /// The position after the last character that could be read.
         at: TextPosition,
     },
-    /// The file has a zero character. No text in UTF-8 or UTF-16 has one, so this is another kind
-    /// of file.
-    #[error("there is a zero byte at {at}, so this is no text; give the file that was meant")]
+    /// The file has a zero character. No text has one, so this is another kind of file, or UTF-16
+    /// without its byte order mark.
+    #[error(
+        "there is a zero byte at {at}, so this is no text in UTF-8; give the file that was meant, or \
+         save it as UTF-8"
+    )]
     Binary {
         /// The position of the first zero character.
         at: TextPosition,
     },
 }
 
-/// The text of a file, without its byte order mark. The file may be UTF-8 or UTF-16. UTF-16 is
-/// recognised by its byte order mark, or by a zero byte in the first character.
+/// The text of a file, without its byte order mark. The file is UTF-8, unless that mark says
+/// UTF-16.
 ///
 /// # Errors
 ///
@@ -60,48 +66,32 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, TextError> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(TextError::TooLarge);
     }
-    let text = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => decode_utf8(rest)?,
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes)?,
-        _ => decode_utf8(bytes)?,
-    };
-    match text.find('\0') {
-        Some(offset) => Err(TextError::Binary { at: TextPosition::of(&text, offset) }),
-        None => Ok(text),
+
+    let mut decoder = UTF_8.new_decoder();
+    let max_bytes = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(max_bytes.ok_or(TextError::TooLarge)?);
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+
+    if let Some(offset) = text.find('\0') {
+        return Err(TextError::Binary { at: TextPosition::of(&text, offset) });
     }
+    if result == DecoderResult::InputEmpty {
+        return Ok(text);
+    }
+
+    let at = TextPosition::of(&text, text.len());
+    if decoder.encoding() != UTF_8 {
+        return Err(TextError::BadUtf16 { at });
+    }
+    let invalid = bytes.utf8_chunks().next().and_then(|chunk| chunk.invalid().first());
+    Err(TextError::NotUtf8 { byte: invalid.copied().unwrap_or_default(), at })
 }
 
-fn decode_utf8(bytes: &[u8]) -> Result<String, TextError> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(error) => {
-            let (valid, invalid) = bytes.split_at(error.valid_up_to());
-            let valid = std::str::from_utf8(valid).unwrap_or_default();
-            let byte = invalid.first().copied().unwrap_or_default();
-            Err(TextError::NotUtf8 { byte, at: TextPosition::of(valid, valid.len()) })
-        }
-    }
-}
-
-fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(pairs.len());
-    let mut is_complete = rest.is_empty();
-    for c in char::decode_utf16(pairs.iter().copied().map(code_unit)) {
-        let Ok(c) = c else {
-            is_complete = false;
-            break;
-        };
-        text.push(c);
-    }
-    if is_complete {
-        Ok(text)
-    } else {
-        Err(TextError::BadUtf16 { at: TextPosition::of(&text, text.len()) })
-    }
+/// As [`decode_text`] without its limits, and with U+FFFD in the place of invalid bytes. This is for
+/// formats whose parser skips what it does not need, such as the comments in a PEM file.
+pub fn decode_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    let (text, _encoding, _has_replacements) = UTF_8.decode(bytes);
+    text
 }
 
 /// A position in a text, counted as editors do: line and column begin at 1, and each character is
@@ -240,8 +230,6 @@ mod tests {
             marked(b"\xef\xbb\xbf", text.as_bytes()),
             marked(b"\xff\xfe", &little),
             marked(b"\xfe\xff", &big),
-            little.clone(),
-            big,
         ] {
             assert_eq!(decode_text(&bytes).as_deref(), Ok(text), "{bytes:x?}");
         }
@@ -251,7 +239,10 @@ mod tests {
             message(b"a: b\r\n# gr\xfc\xdfe\n"),
             "the byte 0xFC at line 2, column 5 is not UTF-8; save the file as UTF-8"
         );
-        assert!(message(&little[..little.len() - 3]).contains("damaged at line 1, column 5"));
+        assert!(message(b"\xef\xbb\xbfab\xc3").starts_with("the byte 0xC3 at line 1, column 3"));
+        let cut_off = marked(b"\xff\xfe", &little[..little.len() - 3]);
+        assert!(message(&cut_off).contains("damaged at line 1, column 5"));
+        assert!(message(&little).contains("zero byte at line 1, column 2"), "without a mark");
         assert!(message(b"\x7fELF\x02\0\0").contains("zero byte at line 1, column 6"));
         assert!(
             message(b"\xff\xfe\0\0a\0\0\0").contains("zero byte at line 1, column 1"),

@@ -9,6 +9,7 @@ use object_store::client::{
 };
 use object_store::path::Path;
 use quick_xml::events::Event;
+use quorate_cluster::text::decode_text_lossy;
 use serde::Deserialize;
 
 /// The largest page of a listing. Azure's have up to 5,000 names of up to 1,024 characters.
@@ -36,7 +37,8 @@ impl HttpService for Corrected<HttpClient> {
         if head.status == StatusCode::OK && is_listing {
             let page = Limited::new(body, MAX_PAGE_BYTES).collect().await.map_err(http_error)?;
             let page = page.to_bytes();
-            body = filter_listing(&String::from_utf8_lossy(&page)).map_err(http_error)?.into();
+            // Azure sends a byte order mark, which the positions of the XML reader would not count.
+            body = filter_listing(&decode_text_lossy(&page)).map_err(http_error)?.into();
         }
         // rclone sends a range with the status 200. `object_store` checks that it is the right one.
         if head.status == StatusCode::OK && is_range && head.headers.contains_key(CONTENT_RANGE) {
@@ -68,8 +70,6 @@ struct Paging {
 /// Removes names such as `a//b`, for which `object_store` would refuse the whole listing. No backup
 /// has such a name. Fails for a page that would be taken for the last one although it is not.
 fn filter_listing(page: &str) -> Result<String, AnyError> {
-    // The reader's positions do not count a byte order mark, which Azure sends.
-    let page = page.trim_start_matches('\u{feff}');
     let paging: Paging = quick_xml::de::from_str(page)?;
     if paging.is_truncated == "true" && paging.next_continuation_token.is_empty() {
         return Err("the listing is incomplete, because the server lacks ListObjectsV2".into());

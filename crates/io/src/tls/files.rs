@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use der::Decode;
-use quorate_types::text::{MAX_FILE_BYTES, decode_text};
+use quorate_types::text::{MAX_FILE_BYTES, decode_text_lossy};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
@@ -203,7 +203,7 @@ fn parse_pem<T: PemObject>(file: &TlsFile, text: &str) -> Result<Vec<T>, TlsErro
 /// The text of a file without indentation and byte order marks, which come from copying it out of
 /// YAML or from joining files. Comments between the blocks may be in any encoding.
 pub(super) fn pem_text(bytes: &[u8]) -> String {
-    let text = decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+    let text = decode_text_lossy(bytes);
     let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
     // Some parsers take the lines before an empty one for headers.
     text.replace("\r\n", "\n").split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()

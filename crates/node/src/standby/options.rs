@@ -6,12 +6,13 @@ use std::time::Duration;
 use quorate_client::{Client, Credentials};
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::spec::StandbySpec;
+use quorate_cluster::text::decode_text;
 use quorate_cluster::time::Schedule;
 use quorate_cluster::{SettingError, Timestamp};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 
 use super::protection::OwnPorts;
-use super::{Failure, Result, fail};
+use super::{Result, fail};
 use crate::listen_urls::socket_address;
 
 const CREDENTIALS_DIR: &str = "standby-credentials-dir";
@@ -162,19 +163,18 @@ impl StandbyOptions {
             );
         }
         let tls = self.load_tls(None)?;
-        let text = |bytes| {
-            let text = str::from_utf8(bytes)
-                .map(|it| it.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
-            text.map_err(|_| {
-                Failure(
-                    "the username or password of spec.standby is not UTF-8; save it as that"
-                        .to_owned(),
-                )
-            })
-        };
-        let user = text(user.as_deref().unwrap_or(b"root"))?;
-        let credentials =
-            password.as_deref().map(text).transpose()?.map(|it| Credentials::new(user, it));
+
+        let user = credential_text(user.as_deref().unwrap_or(b"root"))?;
+        let password = password.as_deref().map(credential_text).transpose()?;
+        let credentials = password.map(|password| Credentials::new(&user, password));
         Ok(Client::with_tls(CALL_TIMEOUT, tls).with_credentials(credentials))
     }
+}
+
+/// The content of the file with the username or the password, without the line break after it.
+fn credential_text(bytes: &[u8]) -> Result<String> {
+    let Ok(text) = decode_text(bytes) else {
+        return fail("the username or password of spec.standby is not UTF-8; save it as that");
+    };
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
