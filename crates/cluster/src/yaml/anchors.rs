@@ -5,45 +5,65 @@
 //! before it. So a repeated anchor shares its number with the next one, and its aliases silently
 //! get the value of that one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use granit_parser::Event;
 
 use super::YamlError;
-use super::indicators::{self, Marker};
+use super::events::{events, offset};
 use crate::text::TextPosition;
 
-/// The error for the first anchor whose aliases would get a wrong value.
-pub(super) fn confused_anchor_error(text: &str) -> Option<YamlError> {
-    let markers = indicators::markers(text);
-    let mut documents = markers.split(|it| matches!(it, Marker::DocumentStart));
-    let (offset, name) = documents.find_map(find_confused_anchor)?;
-    Some(YamlError {
-        at: Some(TextPosition::of(text, offset)),
-        path: Vec::new(),
-        what: format!("the anchor &{name} is defined again here"),
-        fix: format!("give this one and its aliases another name, such as {name}2"),
-    })
+/// An anchor with the name of an earlier one in its document.
+struct RepeatedAnchor {
+    name: String,
+    /// The byte of the text at which it begins.
+    offset: usize,
+    has_alias: bool,
 }
 
-/// The offset and name of an anchor that repeats a name, has an alias, and is not the last one of
-/// its document. All other repetitions are read correctly.
-fn find_confused_anchor<'a>(document: &[Marker<'a>]) -> Option<(usize, &'a str)> {
-    let last_anchor = document.iter().rev().find_map(|marker| match marker {
-        Marker::Anchor { offset, .. } => Some(*offset),
-        _ => None,
-    })?;
-    // Each name has the offset of its latest anchor, or `None` as long as it has only one.
-    let mut repeated_at = BTreeMap::new();
-    document.iter().find_map(|marker| match *marker {
-        Marker::Anchor { name, offset } => {
-            repeated_at.entry(name).and_modify(|it| *it = Some(offset)).or_insert(None);
-            None
+/// Refuses the first anchor whose aliases would get a wrong value. That is one which repeats a name,
+/// has an alias, and is not the last of its document. All other repetitions are read correctly.
+pub(super) fn check_anchors(text: &str) -> Result<(), YamlError> {
+    let mut names = BTreeSet::new();
+    let mut repeated = BTreeMap::new();
+    let mut last_id = 0;
+
+    for (event, span) in events(text).map_while(Result::ok) {
+        match event {
+            Event::Anchor(id, name) => {
+                last_id = id;
+                if let Some(name) = names.replace(name.into_owned()) {
+                    let offset = offset(&span.start);
+                    repeated.insert(id, RepeatedAnchor { name, offset, has_alias: false });
+                }
+            }
+            Event::Alias(id) => {
+                if let Some(anchor) = repeated.get_mut(&id) {
+                    anchor.has_alias = true;
+                }
+            }
+            Event::DocumentEnd => {
+                repeated.remove(&last_id);
+                if let Some(anchor) = repeated.values().find(|anchor| anchor.has_alias) {
+                    return Err(repetition_error(text, anchor));
+                }
+                names.clear();
+                repeated.clear();
+            }
+            _ => {}
         }
-        Marker::Alias { name } => {
-            let offset = (*repeated_at.get(name)?)?;
-            (offset != last_anchor).then_some((offset, name))
-        }
-        Marker::DocumentStart => None,
-    })
+    }
+
+    Ok(())
+}
+
+fn repetition_error(text: &str, anchor: &RepeatedAnchor) -> YamlError {
+    let name = &anchor.name;
+    YamlError::new(
+        Some(TextPosition::of(text, anchor.offset)),
+        format!("the anchor &{name} is defined again here"),
+        format!("give this one and its aliases another name, such as {name}2"),
+    )
 }
 
 #[cfg(test)]

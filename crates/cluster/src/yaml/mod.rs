@@ -1,35 +1,34 @@
 //! Reads YAML that people write. Size and nesting are limited, merge keys (`<<: *one`) are
 //! resolved, and error messages name the wrong character or line.
 //!
-//! `serde_yaml` does the parsing. On its own, it would take a minute for deeply nested brackets,
+//! `serde_yaml` makes the values. On its own, it would take a minute for deeply nested brackets,
 //! fill the memory with aliases of aliases, and report a full-width colon some lines later, as
-//! another mistake.
+//! another mistake. So `granit-parser` reads the text first, and also finds the positions of fields.
 
 mod anchors;
-mod indicators;
-mod locate;
+mod events;
+mod explain;
+mod look_alikes;
+mod outline;
+mod path;
 mod print;
+mod value;
 
-use core::net::Ipv6Addr;
 use std::cell::Cell;
-use std::fmt;
 
-pub use locate::{
-    PathPart, format_path, line_of, line_of_document, offset_of, parse_path, plain_scalar,
-};
-pub use print::to_yaml_text;
-use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
-};
-use serde_path_to_error::{Path, Segment, Track};
-use serde_yaml::value::{Tag, TaggedValue};
-use serde_yaml::{Mapping, Value};
+use granit_parser::{ErrorKind, ScanError};
+use serde::de::DeserializeSeed;
+use serde_path_to_error::Track;
+use serde_yaml::Value;
 
-use super::text::{LookAlike, MAX_FILE_BYTES, TextPosition};
-
-/// How many levels deep lists and mappings may be nested. No Kubernetes object needs more than
-/// about 20.
-pub const MAX_NESTING: usize = 100;
+pub use self::events::MAX_NESTING;
+use self::explain::{Failure, explain_scan_error};
+pub use self::look_alikes::look_alike_error;
+pub use self::outline::{line_of, line_of_document, offset_of, plain_scalar};
+pub use self::path::{PathPart, convert_path, format_path, parse_path};
+pub use self::print::to_yaml_text;
+use self::value::ValueBuilder;
+use crate::text::{MAX_FILE_BYTES, TextPosition};
 
 /// Why a text was not accepted as YAML, and where the error is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +44,13 @@ pub struct YamlError {
     pub fix: String,
 }
 
+impl YamlError {
+    /// An error that is about no particular field.
+    fn new(at: Option<TextPosition>, what: impl Into<String>, fix: impl Into<String>) -> YamlError {
+        YamlError { at, path: Vec::new(), what: what.into(), fix: fix.into() }
+    }
+}
+
 /// The documents of a file, each with its number, counted from 0. Empty documents are left out.
 ///
 /// Merge keys (`<<: *one`) are resolved. The text may have at most [`MAX_FILE_BYTES`], also after
@@ -55,291 +61,73 @@ pub struct YamlError {
 /// The text is not YAML, a mapping has the same key twice, an alias would get the value of another
 /// anchor, or a limit is exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<(usize, Value)>, YamlError> {
+    check_size(text)?;
+
+    // An error of this parser is not final, because `serde_yaml` accepts a little more than YAML allows,
+    // as etcd does. An example is a comment directly after a quote.
+    let scan_error = events::events(text).find_map(Result::err);
+    if let Some(error) = &scan_error
+        && may_nest_too_deep(text, error)
+    {
+        return Err(explain_scan_error(text, error));
+    }
+    let documents = build_documents(text, scan_error.as_ref())?;
+
+    // It takes three anchors for an alias to get a wrong value, and none behind an error can be checked.
+    if text.matches('&').count() >= 3 {
+        match &scan_error {
+            Some(error) => return Err(explain_scan_error(text, error)),
+            None => anchors::check_anchors(text)?,
+        }
+    }
+    Ok(documents)
+}
+
+fn check_size(text: &str) -> Result<(), YamlError> {
     if text.len() > MAX_FILE_BYTES {
         let what = format!("the text is larger than {} MiB", MAX_FILE_BYTES >> 20);
-        let fix = "give the file that was meant".to_owned();
-        return Err(YamlError { at: None, path: Vec::new(), what, fix });
+        return Err(YamlError::new(None, what, "give the file that was meant"));
     }
-    if let Some(offset) = indicators::too_deep_offset(text) {
-        return Err(too_deep_error(Some(TextPosition::of(text, offset))));
-    }
-    // The parser compares each %TAG line with all earlier ones, which would take too long for a
-    // text with very many.
-    if text.lines().filter(|line| line.starts_with("%TAG")).nth(MAX_NESTING).is_some() {
+
+    // `serde_yaml` compares each %TAG line with all earlier ones, which would take too long for a text
+    // with very many.
+    if text.lines().filter(|line| line.starts_with("%TAG")).count() > MAX_NESTING {
         let what = format!("there are more than {MAX_NESTING} %TAG lines");
-        let fix = "delete them; nothing here has a tag".to_owned();
-        return Err(YamlError { at: None, path: Vec::new(), what, fix });
+        return Err(YamlError::new(None, what, "delete them; nothing here has a tag"));
     }
-    let (bytes_left, refusal) = (Cell::new(MAX_FILE_BYTES), Cell::new(None));
+    Ok(())
+}
+
+/// Whether the text is nested too deep at the error, or has enough brackets behind it for that.
+fn may_nest_too_deep(text: &str, error: &ScanError) -> bool {
+    let unread = text.get(events::offset(error.marker())..).unwrap_or(text);
+    *error.kind() == ErrorKind::RecursionLimitExceeded
+        || unread.matches(['[', '{']).count() > MAX_NESTING
+}
+
+fn build_documents(
+    text: &str,
+    scan_error: Option<&ScanError>,
+) -> Result<Vec<(usize, Value)>, YamlError> {
+    let bytes_left = Cell::new(MAX_FILE_BYTES);
+    let refusal = Cell::new(None);
+    let builder = ValueBuilder { bytes_left: &bytes_left, refusal: &refusal };
+
     let mut documents = Vec::new();
     for (number, document) in serde_yaml::Deserializer::from_str(text).enumerate() {
         let mut track = Track::new();
-        let document = serde_path_to_error::Deserializer::new(document, &mut track);
-        match (ValueBuilder { bytes_left: &bytes_left, refusal: &refusal }).deserialize(document) {
+        match builder.deserialize(serde_path_to_error::Deserializer::new(document, &mut track)) {
             Ok(Value::Null) => {}
             Ok(value) => documents.push((number, value)),
             Err(error) => {
-                return Err(explain_error(
-                    text,
-                    &convert_path(&track.path()),
-                    &error,
-                    refusal.take(),
-                ));
+                let path = convert_path(&track.path());
+                let failure = Failure { text, path, error, refusal: refusal.take(), scan_error };
+                return Err(failure.explain());
             }
         }
     }
-    anchors::confused_anchor_error(text).map_or(Ok(documents), Err)
-}
 
-/// After the parser has failed at `line`, the error that names the character which most likely
-/// caused this: one that looks like a space in the indentation, or like one of YAML's indicators,
-/// such as a colon.
-fn likely_look_alike_error(text: &str, line: Option<usize>) -> Option<YamlError> {
-    // The parser may notice a wrong space, colon, dash or hash only several lines later. A curly
-    // quote or a full-width bracket can also be part of a text, so it counts only if the parser
-    // fails on the same line or the next one.
-    let is_near = |it: &indicators::FoundLookAlike| match it.character.meant {
-        None | Some(' ' | ':' | '-' | '#') => line.is_none_or(|line| it.line <= line),
-        Some(_) => line.is_none_or(|line| it.line <= line && line <= it.line + 1),
-    };
-    let found = indicators::look_alikes(text).into_iter().find(is_near)?;
-    Some(look_alike_error(text, found.offset, found.character))
-}
-
-/// The error that names a character which looks like another one. It is at the byte `offset` of the
-/// text.
-pub fn look_alike_error(text: &str, offset: usize, found: LookAlike) -> YamlError {
-    let at = TextPosition::of(text, offset);
-    let what = if found.found == '\t' {
-        "a tab stands in the indentation, where only spaces count".to_owned()
-    } else {
-        format!("{found} stands in column {}", at.column)
-    };
-    YamlError { at: Some(at), path: Vec::new(), what, fix: found.suggested_fix() }
-}
-
-/// Converts the path at which a deserializer has failed.
-pub fn convert_path(path: &Path) -> Vec<PathPart> {
-    let part = |segment: &Segment| match segment {
-        Segment::Seq { index } => Some(PathPart::Index(*index)),
-        Segment::Map { key } => Some(PathPart::Key(key.clone())),
-        Segment::Enum { .. } | Segment::Unknown => None,
-    };
-    path.iter().filter_map(part).collect()
-}
-
-fn too_deep_error(at: Option<TextPosition>) -> YamlError {
-    let what = format!("lists and mappings stand more than {MAX_NESTING} deep in each other here");
-    YamlError { at, path: Vec::new(), what, fix: "close the brackets, or nest less".to_owned() }
-}
-
-/// Turns an error of the parser or of [`ValueBuilder`] into one that says what to correct. It does
-/// not quote a value, because in a text that cannot be parsed any value may be a password.
-fn explain_error(
-    text: &str,
-    path: &[PathPart],
-    error: &serde_yaml::Error,
-    refusal: Option<Refusal>,
-) -> YamlError {
-    let at = error.location().map(|it| TextPosition { line: it.line(), column: it.column() });
-    let message = error.to_string();
-    let message = message.split(" at line ").next().unwrap_or_default();
-    if let Some(Refusal::DuplicateKey(key)) = refusal {
-        let mut path = path.to_vec();
-        path.push(PathPart::Key(key));
-        let second = offset_of(text, &path, 1).map(|offset| TextPosition::of(text, offset));
-        let (what, fix) = ("the key stands twice".to_owned(), "keep one of the two".to_owned());
-        return YamlError { at: second.or(at), path, what, fix };
-    }
-    if refusal == Some(Refusal::TooLarge) || message.contains("repetition limit") {
-        let what = format!(
-            "with its aliases written out, this is larger than {} MiB",
-            MAX_FILE_BYTES >> 20
-        );
-        let fix = "use fewer aliases (*name)".to_owned();
-        return YamlError { at, path: path.to_vec(), what, fix };
-    }
-    if message.contains("recursion limit") {
-        return too_deep_error(at);
-    }
-    if let Some(found) = likely_look_alike_error(text, at.map(|at| at.line)) {
-        return found;
-    }
-    if refusal == Some(Refusal::BadMerge) {
-        let what = "<< takes the fields of another mapping, and this is none".to_owned();
-        let fix = "write <<: *name, or <<: [*one, *two]".to_owned();
-        return YamlError { at, path: path.to_vec(), what, fix };
-    }
-    let line = at.and_then(|at| text.lines().nth(at.line.saturating_sub(1)));
-    if line.is_some_and(|line| line.trim_start().starts_with("```")) {
-        let what = "``` is Markdown, which was copied along".to_owned();
-        return YamlError { at, path: Vec::new(), what, fix: "delete this line".to_owned() };
-    }
-    if let Some(word) = line.and_then(address_with_leading_colon) {
-        let what =
-            format!("in brackets the value {word} needs quotes, since it begins with a colon");
-        return YamlError { at, path: Vec::new(), what, fix: format!("write \"{word}\"") };
-    }
-    if let Some(found) = at.and_then(|at| missing_space_error(text, at.line)) {
-        return found;
-    }
-    // These two messages of the parser would repeat the value.
-    if message.contains("invalid value: ") || message.contains("invalid type: ") {
-        let what = "this value is too large a number, or does not fit its tag".to_owned();
-        return YamlError { at, path: path.to_vec(), what, fix: "put it in quotes".to_owned() };
-    }
-    let what = format!("this is not YAML: {}", message.replace('\n', " "));
-    YamlError { at, path: Vec::new(), what, fix: "correct it here".to_owned() }
-}
-
-/// An IPv6 address in the line that begins with a colon, such as `::1`.
-fn address_with_leading_colon(line: &str) -> Option<&str> {
-    let rest = &line[line.find(" ::")? + 1..];
-    rest.split([' ', ',', ']', '}']).next().filter(|it| it.parse::<Ipv6Addr>().is_ok())
-}
-
-/// The error for a key without a space after its colon, such as `name:etcd1`, on this line or the
-/// one before. To YAML, this is a text without a key, and the parser fails only at the next colon.
-fn missing_space_error(text: &str, line: usize) -> Option<YamlError> {
-    let lines = text.lines().enumerate().skip(line.saturating_sub(2)).take(2);
-    lines.into_iter().find_map(|(number, line)| {
-        let (key, value) = line.split_once(':')?;
-        let key = key.trim_start().trim_start_matches("- ");
-        let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-        let is_value = value.starts_with(|c: char| !c.is_whitespace() && c != '/');
-        (is_key && is_value).then(|| YamlError {
-            at: Some(TextPosition { line: number + 1, column: line.len() - value.len() + 1 }),
-            path: Vec::new(),
-            what: format!("there is no space after the colon of {key}"),
-            fix: "add one".to_owned(),
-        })
-    })
-}
-
-/// Why [`ValueBuilder`] has stopped the parser.
-#[derive(PartialEq, Eq)]
-enum Refusal {
-    DuplicateKey(String),
-    TooLarge,
-    BadMerge,
-}
-
-/// Builds a value, resolves merge keys, and limits the size of the value after every alias is
-/// replaced by what it stands for.
-#[derive(Clone, Copy)]
-struct ValueBuilder<'a> {
-    /// How many more bytes all documents of the file together may have.
-    bytes_left: &'a Cell<usize>,
-    /// The parser's errors hold only a text, so the reason is kept beside them.
-    refusal: &'a Cell<Option<Refusal>>,
-}
-
-impl ValueBuilder<'_> {
-    fn refuse<E: Error>(self, why: Refusal) -> E {
-        self.refusal.set(Some(why));
-        E::custom("refused")
-    }
-
-    fn reserve_bytes<E: Error>(self, bytes: usize) -> Result<(), E> {
-        // Every value counts as at least one byte. Otherwise aliases could repeat an empty value
-        // without a limit.
-        let left = self
-            .bytes_left
-            .get()
-            .checked_sub(bytes.max(1))
-            .ok_or_else(|| self.refuse(Refusal::TooLarge))?;
-        self.bytes_left.set(left);
-        Ok(())
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for ValueBuilder<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any YAML value")
-    }
-
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
-        self.reserve_bytes(1).map(|()| value.into())
-    }
-
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
-        self.reserve_bytes(1).map(|()| value.into())
-    }
-
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
-        self.reserve_bytes(1).map(|()| value.into())
-    }
-
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        self.reserve_bytes(1).map(|()| value.into())
-    }
-
-    fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        self.reserve_bytes(value.len()).map(|()| value.into())
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<Value, E> {
-        self.reserve_bytes(0).map(|()| Value::Null)
-    }
-
-    /// The parser calls this for an empty document.
-    fn visit_none<E: Error>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
-        self.reserve_bytes(1)?;
-        let mut values = Vec::new();
-        while let Some(value) = list.next_element_seed(self)? {
-            values.push(value);
-        }
-        Ok(Value::Sequence(values))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        self.reserve_bytes(1)?;
-        let mut fields = Mapping::new();
-        let mut merged = Vec::new();
-        while let Some(key) = map.next_key_seed(self)? {
-            if fields.contains_key(&key) {
-                let key = key.as_str().map_or_else(|| format!("{key:?}"), str::to_owned);
-                return Err(self.refuse(Refusal::DuplicateKey(key)));
-            }
-            let value = map.next_value_seed(self)?;
-            match (key.as_str(), value) {
-                (Some("<<"), Value::Sequence(values)) => merged.extend(values),
-                (Some("<<"), value) => merged.push(value),
-                (_, value) => drop(fields.insert(key, value)),
-            }
-        }
-        // A field of the mapping itself takes precedence over a field that is merged into it with
-        // `<<`, and an earlier merged mapping over a later one.
-        for value in merged {
-            let Value::Mapping(more) = value else {
-                return Err(self.refuse(Refusal::BadMerge));
-            };
-            for (key, value) in more {
-                fields.entry(key).or_insert(value);
-            }
-        }
-        Ok(Value::Mapping(fields))
-    }
-
-    fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Value, A::Error> {
-        let (tag, content) = data.variant::<String>()?;
-        let value = content.newtype_variant_seed(self)?;
-        Ok(Value::Tagged(Box::new(TaggedValue { tag: Tag::new(tag), value })))
-    }
+    Ok(documents)
 }
 
 #[cfg(test)]
@@ -411,21 +199,50 @@ mod tests {
     }
 
     #[test]
-    fn a_field_is_not_looked_for_behind_a_syntax_error() {
-        let line = |text| line_of(text, &parse_path("c"));
-        for text in ["a: [*b]", "a: {b: *b}", "a: [*b, {c: 1}]", "a: [\n---\nc: 1"] {
-            assert_eq!((line(text), line_of_document(text, 1)), (None, None), "{text}");
+    fn a_value_that_begins_with_a_star_is_refused_with_its_line_and_the_advice_to_quote_it() {
+        for (text, position) in [
+            ("a: b\nhost: *.example.org\nc: d", "2:7"),
+            ("hosts:\n- a.example.org\n- *.example.org\n", "3:3"),
+            ("url:\n  http://a\nhosts: [a, *.example.org]", "3:12"),
+            ("name: a\ncors: *\n", "2:7"),
+            ("a: &one 1\nb: *secret", "2:4"),
+        ] {
+            let error = error_text(text);
+            assert!(error.starts_with(&format!("{position}: YAML takes a value")), "{error}");
+            assert!(error.contains("in quotes") && !error.contains("secret"), "{error}");
         }
-        assert_eq!(line("c: 1\na: [*b]"), Some(1));
-        assert_eq!(line("a: 1\n---\n---\ntext\n---\nc: [*b]"), Some(6));
+        assert_eq!(only_document("a: '*.example.org'\nb: x*")["a"], "*.example.org");
+    }
+
+    #[test]
+    fn a_repeated_key_is_named_where_it_stands_the_second_time() {
+        assert!(error_text("a:\n  b: 1\n  c: 2\n  b: 3").starts_with("4:3: the key stands twice"));
         assert!(error_text("!tag\na: 1\na: 2\nb: [*c]").contains("the key stands twice"));
     }
 
     #[test]
-    fn a_plain_scalar_is_returned_as_it_was_typed() {
-        let text = "a: 1e3 # one\nb: [0x10, 1_000]\nc: '1e3'\nd:\n";
-        let typed = |path: &str| plain_scalar(text, &parse_path(path));
-        assert_eq!(["a", "b[0]", "b[1]"].map(typed), [Some("1e3"), Some("0x10"), Some("1_000")]);
-        assert_eq!(["c", "d", "e"].map(typed), [None; 3]);
+    fn only_real_brackets_count_as_nesting() {
+        let many = "[".repeat(2 * MAX_NESTING);
+        for text in [
+            format!("a: '{many}'\nb: \"{many}\""),
+            format!("a: |\n  {many}\n\n  {many}\nb: x{many}"),
+            format!("# {many}\na: b # {many}"),
+            "- [b, {c: [d]}]\n".repeat(2 * MAX_NESTING),
+            format!("{}{}", "[".repeat(MAX_NESTING), "]".repeat(MAX_NESTING)),
+        ] {
+            assert!(parse_documents(&text).is_ok(), "{text}");
+        }
+        assert!(error_text(&format!("a: b\nc: {many}")).starts_with("2:104: lists and mappings"));
+    }
+
+    #[test]
+    fn what_only_serde_yaml_accepts_is_read_unless_it_could_hide_something_from_the_checks() {
+        let lenient = "a: \"b\"#comment\n";
+        assert_eq!(only_document(&format!("{lenient}c: [d]"))["c"][0], "d");
+
+        for hidden in ["[".repeat(100_000), "[&x 1, &x 2, *x, &y 3]".to_owned()] {
+            let error = error_text(&format!("{lenient}c: {hidden}"));
+            assert!(error.starts_with("1:7: this is not YAML: comment"), "{error}");
+        }
     }
 }
