@@ -8,6 +8,10 @@ use super::{ConfigFormat, FILE_HEADER, NodeConfig, RenderError};
 use crate::is_known_setting;
 use crate::text::look_alikes;
 
+/// Settings are found and replaced line by line, so each has to be on one.
+const CONTINUED_SETTING: &str = "this line ends in a backslash, so systemd joins it with the next one; \
+                                 write the whole value on one line, without the backslash";
+
 /// The name of the environment variable for a setting.
 ///
 /// ```
@@ -111,8 +115,7 @@ fn quoted(value: &str) -> String {
 ///
 /// # Errors
 ///
-/// A line has no equals sign, a quotation mark is not closed, or a setting is unknown or has a
-/// wrong value.
+/// As [`env_file_variables`], or a setting is unknown or has a wrong value.
 pub fn parse_env(text: &str) -> Result<NodeConfig, RenderError> {
     let mut settings = BTreeMap::new();
     for (variable, value) in env_file_variables(text)? {
@@ -143,16 +146,31 @@ pub fn is_env_file(text: &str) -> bool {
 ///
 /// # Errors
 ///
-/// A line has no equals sign, or a quotation mark is not closed.
+/// A line has no equals sign, a quotation mark is not closed, or a backslash joins a line with such a
+/// variable to another one.
 pub fn env_file_variables(text: &str) -> Result<Vec<(String, String)>, RenderError> {
     let mut variables = Vec::new();
-    for (at, line) in text.lines().enumerate() {
+    let mut continues_other_variable = false;
+
+    for (index, line) in text.lines().enumerate() {
         let line = line.trim();
+        let line = line.strip_prefix("export ").map_or(line, str::trim_start);
+        let is_setting = line.starts_with("ETCD_");
+
+        if continues_other_variable && is_setting {
+            let what = "this line ends in a backslash, so systemd takes the setting on the next one for a \
+                        part of it; delete the backslash";
+            return Err(RenderError::Syntax { line: index, what: what.to_owned() });
+        }
+        if continues_other_variable {
+            continues_other_variable = is_continued(line);
+            continue;
+        }
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
-        let line = line.strip_prefix("export ").map_or(line, str::trim_start);
-        let error = |what: &str| RenderError::Syntax { line: at + 1, what: what.to_owned() };
+
+        let error = |what: &str| RenderError::Syntax { line: index + 1, what: what.to_owned() };
         let (variable, value) = line.split_once('=').unwrap_or((line, ""));
         // With an invisible or full-width character in its name, the variable would be unknown and
         // ignored.
@@ -162,13 +180,25 @@ pub fn env_file_variables(text: &str) -> Result<Vec<(String, String)>, RenderErr
         if !line.contains('=') {
             return Err(error("no equals sign; write ETCD_NAME=value"));
         }
-        let variable = variable.trim_end();
-        if variable.starts_with("ETCD_") {
+
+        if !is_setting {
+            continues_other_variable = is_continued(line);
+        } else if is_continued(line) {
+            return Err(error(CONTINUED_SETTING));
+        } else {
             let value = unquoted(value.trim_start()).map_err(error)?;
-            variables.push((variable.to_owned(), value));
+            variables.push((variable.trim_end().to_owned(), value));
         }
     }
+
     Ok(variables)
+}
+
+/// Whether a line ends in a backslash that no other one escapes. systemd and a shell then drop it and
+/// the line break, also within double quotes (`EnvironmentFile=` in systemd.exec(5)).
+fn is_continued(line: &str) -> bool {
+    let backslashes = line.len() - line.trim_end_matches('\\').len();
+    backslashes % 2 == 1
 }
 
 /// Resolves the quotation marks and backslashes of a value.
@@ -193,10 +223,7 @@ fn unquoted(value: &str) -> Result<String, &'static str> {
                     c => text.push(c),
                 }
             },
-            '\\' => {
-                let none = "a backslash at the end of the line; write the whole value on one line";
-                text.push(rest.next().ok_or(none)?);
-            }
+            '\\' => text.push(rest.next().ok_or(CONTINUED_SETTING)?),
             // A shell takes this for the beginning of a comment, but systemd for a part of the
             // value.
             '#' if text.ends_with([' ', '\t']) => {
@@ -206,4 +233,33 @@ fn unquoted(value: &str) -> Result<String, &'static str> {
         }
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backslash_that_joins_a_setting_with_another_line_is_refused_with_its_line() {
+        for (lines, cause) in [
+            ("ETCD_INITIAL_CLUSTER=a=http://a:1,\\\nb=http://b:1", "joins it with the next"),
+            ("ETCD_INITIAL_CLUSTER=\"a=http://a:1,\\\n  b=http://b:1\"", "joins it with the next"),
+            ("export ETCD_NAME='a\\ \r\nb'", "joins it with the next"),
+            ("ETCD_NAME=a\\", "joins it with the next"),
+            ("GOGC=50\\\nETCD_NAME=a", "takes the setting on the next"),
+        ] {
+            let text = format!("# The first member.\n{lines}");
+            let Err(RenderError::Syntax { line, what }) = env_file_variables(&text) else {
+                panic!("not refused: {text}");
+            };
+            assert_eq!(line, 2, "{text}");
+            assert!(what.contains("ends in a backslash") && what.contains(cause), "{what}");
+        }
+    }
+
+    #[test]
+    fn other_backslashes_at_the_end_of_a_line_are_read_as_systemd_does() {
+        let text = "DAEMON_ARGS=\"--a \\\n  --b \\\n  --c\"\n# C:\\\nETCD_NAME=a\\\\\n";
+        assert_eq!(env_file_variables(text), Ok(vec![("ETCD_NAME".to_owned(), "a\\".to_owned())]));
+    }
 }
