@@ -85,6 +85,7 @@ generate: prepare-build ## Write crds/ anew from the Rust types, and what is mad
 	cargo build --locked --bins --examples
 	@$(OUT)/debug/quorate crd > crds/.new && mv crds/.new crds/etcdclusters.quorate.dev.yaml
 	@sh scripts/generated.sh
+	UPDATE_DOCS=1 cargo test --locked --test repository _page::
 
 # The parts of `verify`.
 

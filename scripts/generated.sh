@@ -1,7 +1,7 @@
 #!/bin/sh
-# Updates the files that are generated from crds/: the chart's copy of the CRD, deploy/operator.yaml
-# and docs/crd.md. With --check it writes nothing, and fails if one of them is outdated. (A test
-# checks that crds/ itself matches the Rust types.)
+# Updates the files that are generated from crds/: the chart's copy of the CRD and
+# deploy/operator.yaml. With --check it writes nothing, and fails if one of them is outdated. (Tests
+# check that crds/ itself and docs/crd.md match the Rust types.)
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -13,10 +13,8 @@ if [ "${1:-}" = --check ]; then
         failed=yes
     }
     sh scripts/generate-deploy.sh --check || failed=yes
-    sh scripts/generate-crd-doc.sh --check || failed=yes
     [ -z "$failed" ]
 else
     cat "crds/$crd" >"charts/quorate/files/$crd"
     sh scripts/generate-deploy.sh
-    sh scripts/generate-crd-doc.sh
 fi

@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate::operator::crd::crd_yaml;
 use serde_json::Value;
 
-fn definition() -> Value {
+pub(crate) fn definition() -> Value {
     serde_yaml::from_str(&crd_yaml().expect("the definition")).expect("YAML")
 }
 

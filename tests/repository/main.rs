@@ -1,6 +1,7 @@
 //! Checks that the documentation, the generated files and the layout agree with the code.
 
 mod crd;
+mod crd_page;
 mod documents;
 mod notices;
 mod ownership;
