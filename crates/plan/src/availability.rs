@@ -3,9 +3,9 @@
 
 use quorate_cluster::{Health, Member, ObservedNode, Process, Vote};
 
-use super::RuleOutcome;
 use super::evidence::{evidence, remediation_delay_ms};
 use super::obstacle::Obstacle;
+use super::rule_outcome::RuleOutcome;
 use super::step::{Step, WaitReason};
 use super::view::{ClusterView, NodeData};
 

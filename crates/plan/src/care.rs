@@ -8,8 +8,8 @@ use quorate_cluster::{
     ObservedStore, ObservedUpkeep, ReadResult, Timestamp, UpkeepPolicy, Wanted,
 };
 
-use crate::RuleOutcome;
 use crate::obstacle::comma_separated;
+use crate::rule_outcome::RuleOutcome;
 use crate::rules::{compaction, upkeep};
 use crate::step::{Compaction, Step, Upkeep, WaitReason};
 use crate::view::ClusterView;

@@ -34,6 +34,8 @@ pub mod recovery;
 pub mod report;
 mod retry;
 mod rollout;
+mod rollout_gate;
+mod rule_outcome;
 mod rules;
 pub mod security;
 mod simulate;
@@ -49,6 +51,7 @@ pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
 pub use rollout::judge_rollout;
+use rule_outcome::RuleOutcome;
 pub use rules::compaction::{may_compact_soon, smallest_quota_bytes};
 pub use rules::upkeep::{MAX_LAG_ENTRIES, may_pause_for_hashes};
 use rules::{compaction, join, repair, restart, scale_down, unreachable, update, upkeep};
@@ -59,33 +62,6 @@ pub use step::{Compaction, RemoveReason, StartNode, Step, StopReason, Upkeep, Wa
 pub use store_problem::{NEARLY_FULL_PERCENT, Shortage, StoreProblem, Suspect};
 use view::ClusterView;
 pub use view::member_of;
-
-/// What a rule answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum RuleOutcome {
-    /// Take this step now.
-    Act(Step),
-    /// The rule has something to do, but not yet. The step is a [`Step::Wait`] or [`Step::Blocked`]
-    /// that says why. Later rules may still act.
-    Hold(Step),
-    /// The rule has nothing to do.
-    Pass,
-}
-
-impl RuleOutcome {
-    /// The first [`RuleOutcome::Act`], or else the first [`RuleOutcome::Hold`].
-    fn first_act_or_hold(outcomes: impl Iterator<Item = RuleOutcome>) -> RuleOutcome {
-        let mut held = RuleOutcome::Pass;
-        for outcome in outcomes {
-            match outcome {
-                RuleOutcome::Act(_) => return outcome,
-                RuleOutcome::Hold(_) if held == RuleOutcome::Pass => held = outcome,
-                RuleOutcome::Hold(_) | RuleOutcome::Pass => {}
-            }
-        }
-        held
-    }
-}
 
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
@@ -138,7 +114,7 @@ pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
                 .is_undecided
                 .then_some(Step::Blocked { why: Obstacle::KeysDiffer }))
             .or_else(|| upkeep::defragment(&view))
-            .or_else(|| rollout::report_failure(&view))
+            .or_else(|| rollout_gate::report_failure(&view))
             .or_else(|| standby::report_held_change(wanted, observed))
             .unwrap_or(Step::Done),
     }

@@ -1,10 +1,8 @@
-//! Every reason why a cluster can be blocked, with its text and with what a person can do.
+//! Every reason why a cluster can be blocked, with what was observed.
+//!
+//! What a person can do about each is in `crates/plan/src/report/obstacles.rs`.
 
-use std::fmt;
-
-use quorate_cluster::{CallRefusal, Evidence, ExitKind, MemberId, NodeName, RefusalKind};
-
-use super::report::{Command, Platform, Problem, ProblemKind, Remedy};
+use quorate_cluster::{CallRefusal, Evidence, ExitKind, MemberId, NodeName};
 
 /// Why a cluster is blocked, see [`Step::Blocked`](super::Step::Blocked).
 ///
@@ -179,8 +177,6 @@ pub enum Obstacle {
     StandbyRemoved,
 }
 
-const ALLOW_OPERATOR: &str = "nothing is stopped or replaced for that; let the operator's pods reach the members in all network policies and firewalls";
-
 /// What was lost, see [`Obstacle::RecoveryRequired`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Loss {
@@ -205,96 +201,7 @@ pub enum MemberLoss {
     Removed(MemberId),
 }
 
-/// Defines [`Obstacle::ALL_REASONS`] and [`Obstacle::kind`] from the names of all variants, each of
-/// which is a [`ProblemKind`] too. The `match` does not compile if one is missing.
-macro_rules! reasons {
-    ($($variant:ident),+ $(,)?) => {
-        impl Obstacle {
-            /// What [`Obstacle::reason`] can return.
-            pub const ALL_REASONS: &[&str] = &[$(stringify!($variant)),+];
-
-            /// The kind of problem that it is.
-            pub fn kind(&self) -> ProblemKind {
-                match self {
-                    $(Obstacle::$variant { .. } => ProblemKind::$variant),+
-                }
-            }
-        }
-    };
-}
-
-reasons!(
-    AddressTaken,
-    BackupRequired,
-    CanaryFailed,
-    ChangeFailed,
-    ClusterIdMismatch,
-    DamageTwice,
-    EngineRefused,
-    ForeignData,
-    ForeignMember,
-    KeysDiffer,
-    LearnerStuck,
-    MajorityMoved,
-    MembersUnreachable,
-    MixedHomes,
-    OnlyVoter,
-    PodRefused,
-    QuorumLost,
-    ReadRefused,
-    RecoveredElsewhere,
-    RecoveryRequired,
-    RelayInUse,
-    RemediationDisabled,
-    StandbyRemoved,
-    StartRefused,
-    TooFewHealthy,
-    TooFewVoters,
-    TooManyReplacements,
-    VolumesDeleted,
-    WeakerThanSource,
-);
-
 impl Obstacle {
-    /// The reason as one word, such as `RecoveryRequired`.
-    pub fn reason(&self) -> &'static str {
-        self.kind().reason()
-    }
-
-    /// The obstacle as a problem of the report.
-    pub fn problem(&self) -> Problem {
-        let (node, remedies) = (self.node().cloned(), self.remedies());
-        Problem { node, remedies, ..Problem::new(self.kind(), self.message()) }
-    }
-
-    /// The whole text: what was observed, the reason in one word, and what a person can do.
-    pub fn describe(&self, platform: &Platform) -> String {
-        let view = self.problem().render(platform);
-        format!("{} ({}); {}", view.cause, view.reason, view.advice())
-    }
-
-    /// The node that it is about, if there is exactly one.
-    fn node(&self) -> Option<&NodeName> {
-        match self {
-            Obstacle::AddressTaken { node, .. }
-            | Obstacle::CanaryFailed { node, .. }
-            | Obstacle::ChangeFailed { node, .. }
-            | Obstacle::ClusterIdMismatch { node, .. }
-            | Obstacle::DamageTwice { node, .. }
-            | Obstacle::EngineRefused { node, .. }
-            | Obstacle::PodRefused { node, .. }
-            | Obstacle::ForeignData { node, .. }
-            | Obstacle::LearnerStuck { node, .. }
-            | Obstacle::OnlyVoter(node)
-            | Obstacle::RecoveryRequired(Loss::OnlyVoter { node, .. })
-            | Obstacle::RemediationDisabled { node, .. }
-            | Obstacle::StartRefused { node, .. }
-            | Obstacle::TooManyReplacements { node, .. }
-            | Obstacle::VolumesDeleted { node, .. } => Some(node),
-            _ => None,
-        }
-    }
-
     /// What was observed, in one sentence.
     #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn message(&self) -> String {
@@ -351,9 +258,17 @@ impl Obstacle {
             Obstacle::QuorumLost { cause, nodes, .. } => {
                 format!("no quorum answers ({cause}); {nodes}")
             }
-            Obstacle::MembersUnreachable(nodes) => format!("the operator cannot connect to {}, although Kubernetes calls the pods ready or the leader hears them", comma_separated(nodes)),
-Obstacle::StandbyRemoved => "spec.standby was removed before the first copy, so the cluster stays closed: it has neither the keys nor the users of the source".into(),
-Obstacle::ReadRefused(answer) => {
+            Obstacle::MembersUnreachable(nodes) => format!(
+                "the operator cannot connect to {}, although Kubernetes calls the pods ready or the \
+                 leader hears them",
+                comma_separated(nodes)
+            ),
+            Obstacle::StandbyRemoved => {
+                "spec.standby was removed before the first copy, so the cluster stays closed: it \
+                 has neither the keys nor the users of the source"
+                    .into()
+            }
+            Obstacle::ReadRefused(answer) => {
                 format!("the members answer, and refuse to be asked: {answer}")
             }
             Obstacle::RecoveredElsewhere { node, cause } => {
@@ -398,159 +313,6 @@ Obstacle::ReadRefused(answer) => {
                 comma_separated(volumes)
             ),
         }
-    }
-
-    /// What a person can do, in the order in which to try it.
-    #[allow(clippy::too_many_lines, reason = "a table")]
-    fn remedies(&self) -> Vec<Remedy> {
-        let recover = |text: &str| Remedy::run(text, Command::Recover);
-        let etcdctl = |text: &str, arguments: &str| {
-            Remedy::run(text, Command::Etcdctl(format!("etcdctl {arguments}")))
-        };
-        match self {
-            Obstacle::AddressTaken { .. } => vec![Remedy::edit_spec(
-                "addresses cannot be swapped in one go: move one to a free address first",
-            )],
-            Obstacle::BackupRequired(_) => vec![Remedy::edit_spec(
-                "repair the backups, or set spec.rollout.waitForBackup to false",
-            )],
-            Obstacle::CanaryFailed { .. } => vec![Remedy::edit_spec(
-                "correct the change or take it back; to try it again, give \
-                 spec.rollout.restartedAt a new value",
-            )],
-            Obstacle::ChangeFailed { node, .. } => vec![
-                Remedy::edit_spec("unless it is rolled back in a moment, take the change back"),
-                Remedy::replace("if its data or its machine is the cause, say", node),
-            ],
-            Obstacle::EngineRefused { node, .. } => vec![Remedy::say(format!(
-                "correct the binary on the host of {node}, which cannot start until then"
-            ))],
-            Obstacle::PodRefused { .. } => vec![Remedy::edit_spec(
-                "correct the spec, create what it names, or change the quota or policy",
-            )],
-            Obstacle::ClusterIdMismatch { node, .. } => vec![
-                Remedy::run(
-                    format!("look at whose data {node} has"),
-                    Command::InspectData(Some(node.clone())),
-                ),
-                Remedy::replace("to give it a new member, say", node),
-            ],
-            Obstacle::DamageTwice { node, .. }
-            | Obstacle::LearnerStuck { node, .. }
-            | Obstacle::RemediationDisabled { node, .. }
-            | Obstacle::TooManyReplacements { node, .. } => {
-                vec![Remedy::read_log(node), Remedy::replace("then say", node)]
-            }
-            Obstacle::ForeignData { node, .. } => vec![Remedy::MoveForeignData(Some(node.clone()))],
-            Obstacle::ForeignMember { member, .. } => vec![etcdctl(
-                "add its node to the spec, or remove it",
-                &format!("member remove {member}"),
-            )],
-            Obstacle::KeysDiffer => vec![
-                etcdctl("compare their keys", "endpoint hashkv --cluster"),
-                Remedy::say("move the leadership to a right one, and replace each wrong one"),
-            ],
-            Obstacle::MajorityMoved(_) => vec![Remedy::edit_spec(
-                "put the old addresses back, start, then change one at a time",
-            )],
-            Obstacle::MixedHomes(_) => vec![Remedy::MoveForeignData(None)],
-            Obstacle::OnlyVoter(_) => {
-                vec![Remedy::run("scale to 3 nodes first", Command::Scale(3))]
-            }
-            Obstacle::QuorumLost { is_slow_start: true, left, silent, .. } => {
-                let hung = (!silent.is_empty()).then(|| Remedy::EndHungMembers(silent.clone()));
-                left.iter().flat_map(Remedy::for_slow_start).chain(hung).collect()
-            }
-            Obstacle::QuorumLost { silent, left, .. } if silent.is_empty() => {
-                let logs = left.first().map_or(Command::Status, |it| Command::Log(it.clone()));
-                vec![
-                    Remedy::run("look at the logs of those that are left", logs),
-                    Remedy::say("if an address was changed, put the old one back"),
-                    recover("if they cannot be made to run, see what is left with"),
-                ]
-            }
-            Obstacle::QuorumLost { silent, .. } => vec![
-                Remedy::EndHungMembers(silent.clone()),
-                recover("if most data is gone for good, see what is left with"),
-            ],
-            Obstacle::MembersUnreachable(_) => {
-                vec![Remedy::run(ALLOW_OPERATOR, Command::NetworkPolicies)]
-            }
-            Obstacle::StandbyRemoved => vec![
-                Remedy::edit_spec("put spec.standby back"),
-                Remedy::say("if you want an empty cluster, delete this one and create it again"),
-            ],
-            Obstacle::ReadRefused(refusal) => vec![match refusal.kind {
-                RefusalKind::Tls => Remedy::say(
-                    "renew or correct the certificates at the issuer in spec.tls, and check the \
-                     clocks",
-                ),
-                RefusalKind::Unreachable => Remedy::run(ALLOW_OPERATOR, Command::NetworkPolicies),
-                RefusalKind::WrongPassword => Remedy::say(
-                    "write root's password into the file of spec.hosts.rootPasswordFile, on every \
-                     host",
-                ),
-                RefusalKind::NotRoot => etcdctl(
-                    "quorate logs in as root with a client certificate; without spec.tls, turn \
-                     authentication off first",
-                    "--user root auth disable",
-                ),
-            }],
-            Obstacle::RecoveredElsewhere { node, .. } => vec![
-                Remedy::say("choose the cluster to keep (docs/recover.md)"),
-                Remedy::run(
-                    format!("for that of {node}, set this host's data aside with"),
-                    Command::JoinRecovered(node.clone()),
-                ),
-            ],
-            Obstacle::RecoveryRequired(Loss::Quorum(_)) => vec![
-                Remedy::BringBackData,
-                Remedy::say(
-                    "if data counts as damaged since a change of version, put back the version of \
-                     quorate that ran last: it is looked at again every minute",
-                ),
-                recover("or see what a recovery or a salvage would lose with"),
-            ],
-            Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => vec![
-                etcdctl("if it still serves, save its keys now", "snapshot save keys.db"),
-                recover("then see what is left with"),
-            ],
-            Obstacle::RelayInUse => vec![Remedy::edit_spec(
-                "put spec.standby back as it was; to end the relay, point the clients at the source, \
-                 and give spec.standby clients: ReadOnly and endRelay: true",
-            )],
-            Obstacle::WeakerThanSource => vec![Remedy::edit_spec(
-                "take the change back, require certificates in spec.tls, or set spec.standby.allowWeakerProtection",
-            )],
-            Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => vec![
-                Remedy::edit_spec("correct the spec, and the node is started again at once"),
-                Remedy::say("another binary is tried within a minute"),
-            ],
-            Obstacle::StartRefused { node, .. } => {
-                vec![Remedy::read_log(node), Remedy::say("it is tried again every minute")]
-            }
-            Obstacle::TooFewHealthy { unhealthy, .. } => {
-                let nodes: Vec<_> = unhealthy.iter().cloned().map(NodeName).collect();
-                let logs = nodes.iter().take(1).map(Remedy::read_log).collect();
-                let start = format!(
-                    "bring {} back, and start what is not ours",
-                    comma_separated(unhealthy)
-                );
-                [vec![Remedy::say(start)], logs, vec![Remedy::EndHungMembers(nodes)]].concat()
-            }
-            Obstacle::TooFewVoters(_) => vec![Remedy::run("scale to 3 nodes", Command::Scale(3))],
-            Obstacle::VolumesDeleted { node, .. } => vec![
-                Remedy::say("find out who deletes them, and end it"),
-                Remedy::replace("then say", node),
-                Remedy::say("left alone, it goes on by itself after 10 minutes"),
-            ],
-        }
-    }
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe(&Platform::default()))
     }
 }
 

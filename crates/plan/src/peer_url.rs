@@ -2,8 +2,8 @@
 
 use quorate_cluster::{Member, NodeName, Role};
 
-use super::RuleOutcome;
 use super::obstacle::Obstacle;
+use super::rule_outcome::RuleOutcome;
 use super::step::{RemoveReason, Step};
 use super::view::ClusterView;
 

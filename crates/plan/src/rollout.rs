@@ -1,18 +1,12 @@
-//! Judges a change of the members' program or settings by its canary, and says when the other voters
-//! may get it (safety 49).
+//! Judges a change of the members' program or settings by its canary (safety 49). The rules
+//! follow that verdict through [`rollout_gate`](crate::rollout_gate).
 
-use quorate_cluster::rollout::{
-    BackupCoverage, Canary, FailedChange, RolloutRecord, Setup, TestWrite,
-};
-use quorate_cluster::{
-    Alarm, BackupMode, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role,
-    Wanted,
-};
+use quorate_cluster::{Alarm, BackupMode, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Wanted};
+use quorate_cluster::rollout::{Canary, FailedChange, RolloutRecord, Setup, TestWrite};
 
-use crate::obstacle::Obstacle;
 use crate::proof::TEST_WRITE_BYTES;
+use crate::rollout_gate::wait_for_backup;
 use crate::space::DEFAULT_QUOTA_BYTES;
-use crate::standby::blocked_by_removed_standby;
 use crate::step::{Step, WaitReason};
 use crate::view::ClusterView;
 
@@ -235,61 +229,4 @@ fn can_roll_back(wanted: &Wanted, observed: &Observed) -> bool {
     });
     rollout.record.proven.is_some()
         && (rollout.record.new_programs(&rollout.target).is_empty() || can_read_data)
-}
-
-/// Whether a node is left as it runs, because it would be restarted for a change that has failed.
-pub(crate) fn is_spared(view: &ClusterView<'_>, node: &NodeName) -> bool {
-    let failure = view.observed.rollout.failure(view.wanted);
-    failure.is_some_and(|it| !it.canaries.contains(node))
-}
-
-/// Why a healthy voter does not get a change yet.
-pub(crate) fn hold_back(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
-    if let Some(blocked) = blocked_by_refused_pod(view, node)
-        .or_else(|| blocked_by_removed_standby(view.wanted, view.observed))
-    {
-        return Some(blocked);
-    }
-    let rollout = &view.observed.rollout;
-    let is_next = rollout.affected.contains(node) && !rollout.canaries.contains_key(node);
-    let canary = rollout.canaries.keys().find(|it| is_next && view.member_of(it).is_some());
-    let what = match (&rollout.unreadable, wait_for_backup(view).filter(|_| is_next)) {
-        (Some(why), _) => WaitReason::Unknown(why.clone()),
-        (_, None | Some(Step::Wait { .. })) if rollout.is_queued => WaitReason::OtherClusters,
-        (_, Some(step)) => return Some(step),
-        (_, None) => WaitReason::Canary {
-            node: canary?.clone(),
-            seconds: view.wanted.rollout.canary_seconds,
-        },
-    };
-    Some(Step::Wait { what, since: None })
-}
-
-/// Blocked if a node would not get another pod once its present one is stopped.
-pub(crate) fn blocked_by_refused_pod(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
-    let detail = view.observed.rollout.refused_pods.get(node)?.clone();
-    Some(Step::Blocked { why: Obstacle::PodRefused { node: node.clone(), detail } })
-}
-
-fn wait_for_backup(view: &ClusterView<'_>) -> Option<Step> {
-    let rollout = &view.observed.rollout;
-    let new_programs = rollout.record.new_programs(&rollout.target);
-    let is_upgrade = new_programs.iter().any(|it| !rollout.record.former_programs.contains(*it));
-    match &rollout.backup {
-        BackupCoverage::Failing(why) if is_upgrade => {
-            Some(Step::Blocked { why: Obstacle::BackupRequired(why.clone()) })
-        }
-        // During an alarm, the change may be the larger quota that clients wait for.
-        BackupCoverage::Pending if is_upgrade || !view.has_no_space_alarm() => {
-            Some(Step::Wait { what: WaitReason::Backup, since: None })
-        }
-        BackupCoverage::Sufficient | BackupCoverage::Pending | BackupCoverage::Failing(_) => None,
-    }
-}
-
-/// Blocked if the spec still asks for a change that has failed.
-pub(crate) fn report_failure(view: &ClusterView<'_>) -> Option<Step> {
-    let FailedChange { node, detail, is_rolled_back, .. } =
-        view.observed.rollout.failure(view.wanted)?.clone();
-    Some(Step::Blocked { why: Obstacle::CanaryFailed { node, detail, is_rolled_back } })
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use quorate_cluster::{ClusterId, EtcdRelease, Member, NodeName, ObservedStore, ReadResult, Role};
 
 use super::facts::Situation;
+use super::store::{compact, find_cause};
 use super::{Command, Platform, Problem, ProblemKind, Remedy, shell_word};
 use crate::obstacle::comma_separated;
-use crate::store_problem::{compact, find_cause};
 use crate::view::ClusterView;
 use crate::{ROOM_PERCENT, Shortage, StoreProblem};
 

@@ -13,12 +13,14 @@ mod health;
 pub mod hosts;
 mod kind;
 pub mod kubernetes;
+mod obstacles;
 mod platform;
 mod problem;
 mod protection;
 mod remedy;
 mod rules;
 mod sentence;
+mod store;
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use quorate_cluster::{
     Alarm, CompactWhenFull, CompactionProgress, Observed, ObservedStore, Wanted,
 };
 
-use crate::RuleOutcome;
+use crate::rule_outcome::RuleOutcome;
 use crate::space::{ROOM_PERCENT, quota_bytes};
 use crate::step::{Compaction, Step, Upkeep};
 use crate::view::ClusterView;

@@ -3,11 +3,11 @@
 
 use quorate_cluster::{Health, Member, NodeName, ObservedNode, Process, Role, WantedNode};
 
-use crate::RuleOutcome;
 use crate::evidence::node_evidence;
 use crate::obstacle::{MemberLoss, Obstacle};
 use crate::peer_url::blocked_by_taken_address;
 use crate::retry::step_instead_of_start;
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{StartNode, Step, WaitReason};
 use crate::view::{ClusterView, NodeData, answers_as, last_member};
 

@@ -7,12 +7,12 @@ use quorate_cluster::{
     quorum,
 };
 
-use crate::RuleOutcome;
 use crate::availability::{move_leader, wait_for_healthy_others};
 use crate::evidence::{
     count_removals, counts_as_lost_at, evidence, rejection_by_peers, replacement_obstacle,
 };
 use crate::obstacle::{Loss, Obstacle};
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{RemoveReason, Step, WaitReason};
 use crate::view::ClusterView;
 
@@ -226,7 +226,7 @@ fn replace_voter_if_possible(
         let why = Obstacle::EngineRefused { node: name.clone(), detail };
         return RuleOutcome::Hold(Step::Blocked { why });
     }
-    if let Some(blocked) = crate::rollout::blocked_by_refused_pod(view, name) {
+    if let Some(blocked) = crate::rollout_gate::blocked_by_refused_pod(view, name) {
         return RuleOutcome::Hold(blocked);
     }
     if !view.has_all_wanted_voters() || !view.are_others_healthy(member) || !view.can_remove(member)

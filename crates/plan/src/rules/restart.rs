@@ -2,12 +2,12 @@
 
 use quorate_cluster::{Process, Role};
 
-use crate::RuleOutcome;
 use crate::evidence::{
     blames_change, evidence, node_evidence, remediation_delay_ms, stuck_start_delay_ms,
 };
 use crate::peer_url::correct_listed_peer_url;
 use crate::retry::{is_retry_due, step_instead_of_start};
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{StartNode, Step, StopReason};
 use crate::view::{ClusterView, NodeData};
 

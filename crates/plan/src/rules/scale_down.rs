@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 
 use quorate_cluster::{Health, NodeName, ObservedNode, Process, Role};
 
-use crate::RuleOutcome;
 use crate::availability::{move_leader, wait_for_healthy_others};
 use crate::evidence::remediation_delay_ms;
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{RemoveReason, Step, StopReason};
 use crate::view::{ClusterView, NodeData, current_member};
 

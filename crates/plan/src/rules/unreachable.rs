@@ -3,8 +3,8 @@
 
 use quorate_cluster::Observed;
 
-use crate::RuleOutcome;
 use crate::obstacle::{Obstacle, comma_separated};
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{Step, WaitReason};
 use crate::view::ClusterView;
 

@@ -3,14 +3,14 @@
 
 use quorate_cluster::{Member, NodeName, ObservedNode, Process, Role};
 
-use crate::RuleOutcome;
 use crate::availability::{move_leader, wait_for_healthy_others};
 use crate::obstacle::Obstacle;
 use crate::peer_url::{
     blocked_by_taken_address, correct_listed_peer_url, has_target_url, put_target_url_into_list,
     target_url,
 };
-use crate::rollout;
+use crate::rollout_gate;
+use crate::rule_outcome::RuleOutcome;
 use crate::step::{Step, StopReason};
 use crate::view::ClusterView;
 
@@ -93,7 +93,8 @@ fn update_first_voter<'a>(
     due: impl Iterator<Item = (&'a Member, &'a NodeName, &'a ObservedNode)>,
     step: impl Fn(&Member, &NodeName) -> Step,
 ) -> RuleOutcome {
-    let due = due.filter(|(m, name, _)| !(view.is_healthy(m) && rollout::is_spared(view, name)));
+    let due =
+        due.filter(|(m, name, _)| !(view.is_healthy(m) && rollout_gate::is_spared(view, name)));
     // A voter that is only out of reach still serves. One whose own change may be the cause can be rolled back.
     let due = due.filter(|(.., node)| node.unreachable_since.is_none() || node.on_trial);
     // A stalled leader may be unable to hand over, and its stop must not wait for that.
@@ -117,7 +118,7 @@ fn update_first_voter<'a>(
     if disturbs_learner || waits_for_others || !is_only && !view.can_stop(member) {
         return RuleOutcome::Hold(wait_until_voter_can_stop(view, member, name));
     }
-    if let Some(hold) = rollout::hold_back(view, name).filter(|_| view.is_healthy(member)) {
+    if let Some(hold) = rollout_gate::hold_back(view, name).filter(|_| view.is_healthy(member)) {
         return RuleOutcome::Hold(hold);
     }
     if hands_over(member) && !is_only {

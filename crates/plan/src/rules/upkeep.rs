@@ -3,8 +3,8 @@
 
 use quorate_cluster::{Alarm, Evidence, LedgerReason, NodeName, Observed, ObservedStore, Wanted};
 
-use crate::RuleOutcome;
 use crate::availability::move_leader;
+use crate::rule_outcome::RuleOutcome;
 use crate::space::{Fullness, ROOM_PERCENT};
 use crate::step::{Step, Upkeep};
 use crate::view::ClusterView;
