@@ -7,7 +7,7 @@
 use quorate_cluster::{ClusterId, Timestamp};
 
 use crate::archive::Head;
-use crate::{Archive, BackupError, ClusterName, Result, Timeline, format_time, job};
+use crate::{Archive, BackupError, ClusterName, Result, Timeline, format_time};
 
 /// How many timelines a refusal lists. The newest may only be that of another mistake.
 const MAX_LISTED: usize = 4;
@@ -44,7 +44,7 @@ impl Archive {
     ///
     /// If any part of the store cannot be read.
     pub fn find_objection(&self, bootstrap: &Bootstrap) -> Result<Option<String>> {
-        let is_running = |cluster| job::is_seen_running(self, cluster);
+        let is_running = |cluster| self.is_job_seen_running(cluster);
         let newer = newer_timelines(self.extents()?, bootstrap, is_running)?;
         Ok(describe_objection(bootstrap, &newer))
     }

@@ -23,6 +23,7 @@ mod export;
 mod former;
 mod job;
 mod old_keys;
+mod point;
 mod reach;
 mod request;
 mod restore;
@@ -44,12 +45,10 @@ pub use export::{Exported, raised_revision};
 pub use former::Bootstrap;
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
-pub use quorate_cluster::backup::job::{
-    ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
-    RestoreReport, Timeline, V2_KEYS_WARNING,
-};
+pub use point::Point;
+pub use quorate_cluster::backup::job::{ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange, RestoreReport, Timeline, V2_KEYS_WARNING};
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
-pub use restore::{Point, Reader, Resolved};
+pub use restore::{Reader, Resolved};
 pub use room::{Reserve, SparingWriter};
 pub use scratch::Scratch;
 pub use source::{Endpoints, Source};

@@ -26,7 +26,7 @@ impl Archive {
     }
 
     fn check_job(&self, timeline: Timeline) -> Result<()> {
-        if !crate::job::is_running(self, timeline.cluster)? {
+        if !self.is_job_running(timeline.cluster)? {
             return Err(BackupError::Cluster(format!(
                 "no job backs up cluster {}; start it, wait until it reaches the store, or use \
                  `quorate snapshot save`",

@@ -1,57 +1,20 @@
 //! Reads the state of a cluster at a time or revision from its backups.
 
 use std::fs::File;
-use std::str::FromStr;
 
 use quorate_cluster::Timestamp;
-use quorate_cluster::time::{format_time, parse_period_millis, parse_time};
+use quorate_cluster::time::format_time;
 use quorate_engine::mvcc::Record;
 use quorate_engine::snapshot_file::read_records;
-use quorate_io::clock::Clock;
 
 use super::alternatives::refuse_point;
 use super::archive::{Change, Object, SegmentCache};
 use super::setting::AT;
-use super::{Archive, BackupError, Catalog, Result};
+use super::{Archive, BackupError, Catalog, Point, Result};
 
 /// A running job confirms twice a second that it has all changes. If it has not for longer than this,
 /// it was interrupted or lagged, and a time in between is refused.
 const MAX_UNCONFIRMED_MILLIS: u64 = 2000;
-
-/// A point in the history of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Point {
-    /// The last revision that was archived.
-    Latest,
-    /// Exactly this revision.
-    Revision(i64),
-    /// The last revision that the job had received at this time.
-    Time(Timestamp),
-}
-
-impl FromStr for Point {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Point, Self::Err> {
-        let (text, now) = (text.trim(), Clock.now());
-        if text.eq_ignore_ascii_case("latest") {
-            return Ok(Point::Latest);
-        }
-        if let Ok(revision @ 1..) = text.parse() {
-            return Ok(Point::Revision(revision));
-        }
-        let ago = || {
-            let millis = parse_period_millis(text.strip_suffix("ago")?)?;
-            now.0.checked_sub(millis).map(Timestamp)
-        };
-        match parse_time(text).or_else(ago) {
-            Some(time) if time > now => Err("this time is in the future; check its offset"),
-            Some(time) => Ok(Point::Time(time)),
-            None => Err("write latest, a revision, \"90m ago\", or a time with its offset, such \
-                         as 2026-03-01T14:30:00Z"),
-        }
-    }
-}
 
 /// A revision, with the downloaded full and the segments from which it is restored.
 #[derive(Debug)]

@@ -5,11 +5,14 @@ use std::borrow::Borrow;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
+use std::path::Path;
 
 use quorate_cluster::scratch_reserve_bytes;
 
 /// How much is written between two checks.
 const STEP_BYTES: u64 = 1 << 20;
+/// How the name of a scratch directory begins. The rest is random, so a refusal names the directory above it.
+pub(super) const SCRATCH_PREFIX: &str = "quorate-backup-scratch-";
 
 /// What a file is for, which decides how much has to stay free.
 #[derive(Clone, Copy, Debug)]
@@ -62,12 +65,17 @@ fn describe_disk(file: &File) -> String {
     let Ok(mut path) = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
         return "its disk".to_owned();
     };
-    while !path.is_dir() || crate::scratch::is_scratch(&path) {
+    while !path.is_dir() || is_scratch(&path) {
         if !path.pop() {
             break;
         }
     }
     format!("the disk of {}", path.display())
+}
+
+/// Whether this is a scratch directory, or is in one.
+fn is_scratch(path: &Path) -> bool {
+    path.iter().any(|name| name.to_string_lossy().starts_with(SCRATCH_PREFIX))
 }
 
 /// Checks the reserve while a file grows, because others write to its disk too.

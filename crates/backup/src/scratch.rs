@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use super::room::SCRATCH_PREFIX;
 use super::{BackupError, Location, Reserve, Result};
 
 /// A file system needs less processor time for one write of this size than for several small ones.
 pub(super) const WRITE_BUFFER_BYTES: usize = 256 << 10;
-const PREFIX: &str = "quorate-backup-scratch-";
 /// Is created once the directory is locked. Without it, a directory is never taken for abandoned.
 const LOCKED_MARK: &str = ".locked";
 
@@ -30,7 +30,7 @@ impl Scratch {
     pub fn create(parent: &Path) -> Result<Scratch> {
         let create = || -> io::Result<Scratch> {
             let mut builder = tempfile::Builder::new();
-            builder.prefix(PREFIX).permissions(Permissions::from_mode(0o700));
+            builder.prefix(SCRATCH_PREFIX).permissions(Permissions::from_mode(0o700));
             let dir = builder.tempdir_in(parent)?;
             let lock = File::open(&dir)?;
             // Some network file systems cannot lock a directory.
@@ -104,15 +104,10 @@ impl Scratch {
     }
 }
 
-/// Whether this is a scratch directory, or is in one.
-pub(super) fn is_scratch(path: &Path) -> bool {
-    path.iter().any(|name| name.to_string_lossy().starts_with(PREFIX))
-}
-
 /// Errors are ignored, because the next process tries again.
 fn remove_abandoned(parent: &Path, user: u32) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+        if entry.file_name().to_string_lossy().starts_with(SCRATCH_PREFIX)
             && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == user)
             && entry.path().join(LOCKED_MARK).exists()
             && File::open(entry.path()).is_ok_and(|it| it.try_lock().is_ok())

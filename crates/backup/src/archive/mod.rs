@@ -9,6 +9,7 @@
 //! ```
 
 mod catalog;
+mod claims;
 mod download;
 mod head;
 mod keys;
@@ -31,6 +32,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::catalog::{Catalog, Retention};
+pub(super) use self::claims::{StoredClaim, claim_name};
 use self::download::Download;
 pub(super) use self::head::{FullSizes, Head, HistoryStart, Position};
 pub use self::keys::Keys;
@@ -47,6 +49,8 @@ use crate::Timeline;
 
 /// The number of this format. Each JSON object has it.
 const FORMAT: u64 = 1;
+/// Fewer changes than this never cause a full, because they are restored in about a second.
+pub(crate) const MIN_CHANGES_FOR_FULL_BYTES: u64 = 128 << 20;
 /// The size of a block of zstd, which would otherwise be read in pieces of 8 KiB.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 

@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::Object;
-use crate::job::MIN_CHANGES_FOR_FULL_BYTES;
+use super::{MIN_CHANGES_FOR_FULL_BYTES, Object};
 use crate::{Reserve, Scratch};
 
 /// See [the module](self).

@@ -10,7 +10,6 @@ use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::Clock;
 
 use super::Job;
-use super::claim::Claim;
 use super::session::Session;
 use crate::archive::{Head, HistoryStart};
 use crate::former::EMPTY_REVISION;
@@ -94,7 +93,7 @@ impl Search {
                 Ok(_) | Err(BackupError::Damaged(_)) => {}
                 Err(error) => return Err(error),
             }
-            if Claim::is_held(archive, cluster)? {
+            if archive.is_job_running(cluster)? {
                 self.is_incomplete = true;
                 return Ok(());
             }

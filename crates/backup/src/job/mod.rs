@@ -27,10 +27,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_cluster::{ClusterId, Timestamp};
+use quorate_cluster::Timestamp;
 use quorate_io::clock::{Clock, Moment};
 
-pub(crate) use self::scheduled::MIN_CHANGES_FOR_FULL_BYTES;
 use self::session::Session;
 pub use self::state::serve_pages;
 use super::{Archive, BackupError, Result, Retention, Schedule, Source, block_on};
@@ -111,17 +110,6 @@ impl Activity {
     fn only_warns(self) -> bool {
         matches!(self, Activity::Deletion | Activity::Claim | Activity::Users | Activity::V2Keys)
     }
-}
-
-/// Whether a job backs up this cluster to this archive.
-pub(crate) fn is_running(archive: &Archive, cluster: ClusterId) -> Result<bool> {
-    claim::Claim::is_held(archive, cluster)
-}
-
-/// As [`is_running`], but a job that was killed a moment ago does not count. This can take as long as
-/// a claim is valid.
-pub(crate) fn is_seen_running(archive: &Archive, cluster: ClusterId) -> Result<bool> {
-    claim::Claim::is_renewed(archive, cluster)
 }
 
 /// A backup job.

@@ -80,7 +80,7 @@ fn dispensable_timelines(session: &Session) -> Result<Vec<Timeline>> {
     let mut timelines = archive.timelines(Some(own.cluster))?;
     timelines.retain(|it| it.number >= first);
     if let Some(last) = session.job.options.acknowledged_former
-        && (last.cluster == own.cluster || !super::is_running(archive, last.cluster)?)
+        && (last.cluster == own.cluster || !archive.is_job_running(last.cluster)?)
     {
         timelines.extend(
             archive

@@ -16,7 +16,7 @@ use super::listing_check::ListingCheck;
 use super::retention::Expiry;
 use super::session::Session;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
-use crate::archive::{Content, FullSizes, Head, Object};
+use crate::archive::{Content, FullSizes, Head, MIN_CHANGES_FOR_FULL_BYTES, Object};
 use crate::source::download_snapshot;
 use crate::{
     BackupError, Comparison, Drill, DrillReport, Reader, Reserve, Result, Schedule, V2_KEYS_WARNING,
@@ -29,8 +29,6 @@ const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
 const REQUEST_PERIOD: Duration = Duration::from_secs(5);
 /// The upload periods between two looks for keys of the v2 API. By default, they make a minute.
 const V2_CHECK_PERIODS: u32 = 12;
-/// Fewer changes than this never cause a full, because they are restored in about a second.
-pub(crate) const MIN_CHANGES_FOR_FULL_BYTES: u64 = 128 << 20;
 /// With up to this many times the data in changes, a restore takes about three times as long as without any.
 const MAX_CHANGES_PER_DATA: u64 = 2;
 const REASON_OF_EXTRA_FULL: &str = "the changes are twice as large as the data";
