@@ -6,7 +6,7 @@ use quorate_cluster::Alarm;
 use quorate_io::proto::etcdserverpb::compare::CompareResult::{self, Equal, Greater};
 use quorate_io::proto::mvccpb::KeyValue;
 
-use super::{BackupError, Result, Source, block_on};
+use super::{BackedUpCluster, BackupError, Result, block_on};
 
 /// How many keys are read, or written, at a time.
 const CONCURRENT_CALLS: usize = 16;
@@ -59,8 +59,8 @@ impl Destination {
     ///
     /// # Errors
     ///
-    /// As for [`Source::best_member`].
-    pub fn of(source: &Source) -> Result<Destination> {
+    /// As for [`BackedUpCluster::best_member`].
+    pub fn of(source: &BackedUpCluster) -> Result<Destination> {
         let (endpoint, status) = source.best_member()?;
         Ok(Destination { client: source.client.clone(), endpoint, status })
     }

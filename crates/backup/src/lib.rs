@@ -51,7 +51,7 @@ pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Reader, Resolved};
 pub use room::{Reserve, SparingWriter};
 pub use scratch::Scratch;
-pub use source::{Endpoints, Source};
+pub use source::{BackedUpCluster, Endpoints};
 pub use store::{Location, Service, Store, StoreOptions};
 pub use temporary_member::{LOST_ALARM_WARNING, TemporaryMember};
 

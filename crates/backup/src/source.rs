@@ -63,19 +63,19 @@ pub(super) struct AuthVersion {
     pub(super) covers_only_names: bool,
 }
 
-/// A running cluster.
+/// The running cluster whose members are read for backups, drills and undeletions.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct BackedUpCluster {
     endpoints: Endpoints,
     pub(super) client: Client,
     /// For snapshots and hashes. It has its own connections, so they do not delay the watch.
     pub(super) scan_client: Client,
 }
 
-impl Source {
+impl BackedUpCluster {
     /// `new_client` makes a client with the given timeout. The clients have to share their login.
-    pub fn new(endpoints: Endpoints, new_client: impl Fn(Duration) -> Client) -> Source {
-        Source {
+    pub fn new(endpoints: Endpoints, new_client: impl Fn(Duration) -> Client) -> BackedUpCluster {
+        BackedUpCluster {
             endpoints,
             client: new_client(CALL_TIMEOUT),
             scan_client: new_client(SCAN_TIMEOUT),
@@ -109,7 +109,7 @@ impl Source {
         Ok(AuthVersion { is_enabled, number, covers_only_names: true })
     }
 
-    /// As [`Source::healthy_members`], but they have to be members of this cluster.
+    /// As [`BackedUpCluster::healthy_members`], but they have to be members of this cluster.
     pub(super) fn healthy_members_of(&self, cluster: ClusterId) -> Result<Vec<(String, Status)>> {
         let members = self.healthy_members()?;
         match members.iter().find(|(_, it)| it.cluster != cluster) {

@@ -3,9 +3,9 @@
 use futures_util::future::join_all;
 use quorate_cluster::{ClusterId, EtcdVersion};
 
-use super::{Result, Source, block_on};
+use super::{BackedUpCluster, Result, block_on};
 
-impl Source {
+impl BackedUpCluster {
     /// Whether any member serves such keys; `None` if none does, but some do not tell. Each member has a
     /// setting of its own for that API, so all are asked.
     pub(super) fn has_v2_keys(&self, cluster: ClusterId) -> Result<Option<bool>> {

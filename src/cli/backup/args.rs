@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use quorate_backup::setting::{AT, CLUSTER_ID, SNAPSHOT, STORE, TIMELINE};
 use quorate_backup::{
-    Archive, Catalog, Endpoints, Keys, Location, Point, Reader, Scratch, Source, Store,
+    Archive, BackedUpCluster, Catalog, Endpoints, Keys, Location, Point, Reader, Scratch, Store,
     StoreOptions, Timeline,
 };
 use quorate_client::Client;
@@ -141,7 +141,7 @@ impl SourceArgs {
         self.endpoints.iter().any(|it| !it.trim().is_empty())
     }
 
-    pub(super) fn source(&self) -> Result<Source> {
+    pub(super) fn source(&self) -> Result<BackedUpCluster> {
         if !self.has_endpoints() {
             refuse!("name the members of the cluster with --endpoints");
         }
@@ -162,7 +162,7 @@ impl SourceArgs {
         let (tls, credentials) = (self.login.tls.load()?, self.login.credentials()?);
         // The job runs for longer than its certificate is valid.
         tokio::spawn(tls.clone().watch_files("calls to members"));
-        Ok(Source::new(endpoints, |timeout| {
+        Ok(BackedUpCluster::new(endpoints, |timeout| {
             Client::with_tls(timeout, tls.clone()).with_credentials(credentials.clone())
         }))
     }
@@ -188,7 +188,10 @@ impl TimelineArgs {
     }
 
     /// Without `--cluster-id`, selects the running cluster.
-    pub(super) fn or_cluster_of(mut self, source: Option<&Source>) -> Result<TimelineArgs> {
+    pub(super) fn or_cluster_of(
+        mut self,
+        source: Option<&BackedUpCluster>,
+    ) -> Result<TimelineArgs> {
         if let (None, Some(source)) = (self.cluster_id, source) {
             self.cluster_id = Some(source.best_member()?.1.cluster);
         }

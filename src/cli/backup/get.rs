@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use indicatif::ProgressBar;
 use quorate_backup::undelete::{ControllerGuard, DEFAULT_ETCD_PREFIX};
-use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader, Source};
+use quorate_backup::{BackedUpCluster, Destination, OldKeys, Point, PutOutcome, Reader};
 
 use super::args::{KeyArgs, KeyFormat, POINT_HELP, SourceArgs, StoreArgs, TimelineArgs};
 use super::find::{printable, printable_line, to_json};
@@ -105,7 +105,7 @@ pub(super) fn run(args: Args) -> Result<ExitCode> {
 }
 
 /// Makes the checks that need no backups, which can take minutes to read.
-fn find_writable_member(source: &Source) -> Result<Destination> {
+fn find_writable_member(source: &BackedUpCluster) -> Result<Destination> {
     let destination = Destination::of(source)?;
     destination.require_root()?;
     if let Some(why) = destination.find_write_obstacle() {

@@ -18,7 +18,8 @@ use quorate_io::clock::Clock;
 use super::archive::{Content, Object};
 use super::temporary_member::{SNAPSHOT_FILE, TemporaryMember};
 use super::{
-    BackupError, Catalog, Exported, Point, Reader, Resolved, Result, Source, block_on, format_time,
+    BackedUpCluster, BackupError, Catalog, Exported, Point, Reader, Resolved, Result, block_on,
+    format_time,
 };
 use crate::setting::IDENTITY;
 use crate::{Comparison, DrillReport, RestoreReport};
@@ -28,7 +29,7 @@ pub struct Drill<'a> {
     /// The timeline to drill.
     pub reader: Reader<'a>,
     /// The cluster to compare with.
-    pub source: Option<&'a Source>,
+    pub source: Option<&'a BackedUpCluster>,
     /// The `quorate` binary.
     pub program: &'a Path,
 }
@@ -182,7 +183,11 @@ impl Drill<'_> {
 }
 
 /// Prefers another member than that of the last full, whose damage would be in the backup too.
-fn live_hash(source: &Source, catalog: &Catalog, revision: i64) -> Result<(MemberId, HashKv)> {
+fn live_hash(
+    source: &BackedUpCluster,
+    catalog: &Catalog,
+    revision: i64,
+) -> Result<(MemberId, HashKv)> {
     let origin = catalog.fulls.last().map(|it| it.content);
     let mut members = source.healthy_members_of(catalog.timeline.cluster)?;
     members.sort_by_key(|(_, it)| origin == Some(Content::Full(it.member)));

@@ -13,7 +13,7 @@ use quorate_cluster::ClusterId;
 use ring::digest::{SHA256, digest};
 
 use crate::archive::Position;
-use crate::{BackupError, Source, block_on};
+use crate::{BackedUpCluster, BackupError, block_on};
 
 /// How many revisions are compared.
 pub(super) const COMPARED_REVISIONS: i64 = 64;
@@ -69,7 +69,7 @@ pub(super) struct Connection {
 impl Connection {
     /// Adds the digests that `position` lacks, as at the beginning of a timeline.
     pub(super) fn open(
-        source: &Source,
+        source: &BackedUpCluster,
         cluster: ClusterId,
         position: &mut Position,
     ) -> Result<Connection, Interruption> {

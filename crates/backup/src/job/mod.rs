@@ -32,7 +32,7 @@ use quorate_io::clock::{Clock, Moment};
 
 use self::session::Session;
 pub use self::state::serve_pages;
-use super::{Archive, BackupError, Result, Retention, Schedule, Source, block_on};
+use super::{Archive, BackedUpCluster, BackupError, Result, Retention, Schedule, block_on};
 use crate::setting::{IDENTITY, RECIPIENT};
 use crate::{ClusterName, DrillReport, JobState, Timeline, format_time};
 
@@ -115,7 +115,7 @@ impl Activity {
 /// A backup job.
 pub struct Job {
     options: JobOptions,
-    source: Source,
+    source: BackedUpCluster,
     archive: Archive,
     state: Mutex<JobState>,
     is_stopping: AtomicBool,
@@ -131,7 +131,7 @@ impl Job {
     /// # Errors
     ///
     /// [`BackupError::Invalid`] if its drills could not decrypt the backups.
-    pub fn new(options: JobOptions, source: Source, archive: Archive) -> Result<Arc<Job>> {
+    pub fn new(options: JobOptions, source: BackedUpCluster, archive: Archive) -> Result<Arc<Job>> {
         if options.drill_schedule.is_some() && !archive.keys.can_read_own_objects() {
             let text = format!("drills have to decrypt the backups; add {IDENTITY}, or --no-drill");
             return Err(BackupError::Invalid(text));
