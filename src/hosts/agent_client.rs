@@ -1,7 +1,8 @@
 //! Asks the agents of other hosts, with or without TLS (safety 36).
 
+use quorate_client::HttpAnswer;
 use quorate_client::TimeLimit;
-use quorate_client::peer::{HttpAnswer, PeerClient};
+use quorate_client::peer::PeerClient;
 use quorate_io::tls::{PLAIN_TEXT_REFUSAL, find_rejection};
 
 use super::page::AGENT_PORT;

@@ -9,8 +9,8 @@ use quorate_io::proto::authpb::{Permission, UserAddOptions};
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::auth_client::AuthClient;
 
+use super::metrics_text::find_metric;
 use super::oldest_member::NewerEntry;
-use super::public_pages::find_metric;
 use super::{Client, ClientError, Refusal};
 
 const AUTH_REVISION_METRIC: &str = "etcd_debugging_auth_revision ";

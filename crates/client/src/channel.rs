@@ -10,6 +10,8 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_io::clock::Clock;
 use quorate_io::direct::HEADER_LIST_MARK;
+use quorate_io::proto::etcdserverpb::StatusRequest;
+use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::tls::Tls;
 use tonic::transport::{Channel, Endpoint};
 
@@ -180,7 +182,7 @@ impl Client {
             let patient = client.sharing_connections(TimeLimit::Fixed(PATIENCE));
             let channel = patient.open_channel(&endpoint).ok();
             let answers = match &channel {
-                Some(channel) => super::status::measure_round_trip(&endpoint, channel).await,
+                Some(channel) => measure_round_trip(&endpoint, channel).await,
                 None => false,
             };
             let mut connections = client.lock();
@@ -339,5 +341,30 @@ impl Client {
     fn lock(&self) -> MutexGuard<'_, Connections> {
         // No change under the lock can be interrupted halfway, so the map is valid after a panic.
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Asks for the status twice, because the first call also connects, and records how long the second one
+/// takes. Returns whether the member has answered, be it with a refusal.
+async fn measure_round_trip(endpoint: &str, channel: &Channel) -> bool {
+    if !answers_status_call(channel).await {
+        return false;
+    }
+
+    let begun = Clock.monotonic();
+    let has_answered = answers_status_call(channel).await;
+    if has_answered {
+        deadlines::record_answer(endpoint, begun);
+    }
+    has_answered
+}
+
+async fn answers_status_call(channel: &Channel) -> bool {
+    let mut client = MaintenanceClient::new(channel.clone());
+    match tokio::time::timeout(PATIENCE, client.status(StatusRequest {})).await {
+        Ok(Ok(_)) => true,
+        // Only a status that the client library has made has a source.
+        Ok(Err(status)) => status.source().is_none(),
+        Err(_) => false,
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::MemberId;
 
-use super::public_pages::{find_metric, parse_count};
+use super::metrics_text::{find_metric, parse_count};
 use super::{Client, ClientError, SyncCounts};
 
 /// The cumulative counts of a histogram, by the upper bounds of its buckets in seconds.

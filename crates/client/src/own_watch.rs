@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use super::TokenChannel;
-use super::public_pages::parse_count;
+use super::metrics_text::parse_count;
 
 /// The mark of one watch. It is taken back when this is dropped.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use quorate_io::tls::Tls;
 
 use super::ClientError;
 use super::deadlines::{self, PATIENCE, authority};
-use super::peer::{GetRequest, HttpAnswer};
+use super::get_request::{GetRequest, HttpAnswer};
 
 /// One idle connection for each scheme, host and port. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -5,27 +5,18 @@
 //! removed. No decision may be based on one such answer alone (safety 5). The exception is
 //! [`PeerClient::confirmed_members`].
 
-use std::error::Error as StdError;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1::{self, Connection, SendRequest};
-use hyper::header::{CONNECTION, HOST, IF_NONE_MATCH};
+use hyper::header::IF_NONE_MATCH;
 use hyper::http::HeaderName;
-use hyper::{HeaderMap, Request, Uri};
-use hyper_util::rt::TokioIo;
 use quorate_cluster::{ClusterId, Member, MemberId, Role};
-use quorate_io::tls::{HttpVersions, Stream, Tls};
+use quorate_io::tls::Tls;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 use super::deadlines::{self, Deadline};
+use super::get_request::{GetRequest, HttpAnswer};
 use super::page_connections::PageConnections;
 use super::{ClientError, TimeLimit};
-
-/// The largest body that is read, in bytes. A longer one is a [`ClientError::BadAnswer`].
-pub const MAX_BODY_BYTES: usize = 1 << 20;
 
 const PREFER_HEADER: HeaderName = HeaderName::from_static("prefer");
 
@@ -46,17 +37,6 @@ pub struct MemberVersion {
     /// The version that all members support, such as `3.4.0`; `None` until the members have agreed
     /// on it.
     pub cluster: Option<String>,
-}
-
-/// An HTTP response, whatever its status.
-#[derive(Clone, Debug)]
-pub struct HttpAnswer {
-    /// The HTTP status code.
-    pub status: u16,
-    /// The headers of the response.
-    pub headers: HeaderMap,
-    /// The whole body of the response.
-    pub body: Bytes,
 }
 
 /// A member as etcd's peer port writes it in JSON; empty fields are missing or null.
@@ -140,7 +120,7 @@ impl PeerClient {
     ) -> Result<u64, ClientError> {
         let request =
             GetRequest::new("size by the peer port", url_under(peer_url, "members/dbsize"));
-        request.parse_json(&request.run(self, timeout).await?)
+        request.parse_json(&self.send(&request, timeout).await?)
     }
 
     /// Whether the member has had a quorum since its start. Until then, the calls of its clients wait.
@@ -155,7 +135,7 @@ impl PeerClient {
     ) -> Result<bool, ClientError> {
         let request =
             GetRequest::new("readiness by the peer port", url_under(peer_url, "members/ready"));
-        request.parse_json(&request.run(self, timeout).await?)
+        request.parse_json(&self.send(&request, timeout).await?)
     }
 
     async fn read_members(
@@ -164,7 +144,7 @@ impl PeerClient {
         timeout: impl Into<TimeLimit>,
     ) -> Result<PeerMembers, ClientError> {
         let request = GetRequest::new("members by the peer port", url);
-        let answer = request.run(self, timeout).await?;
+        let answer = self.send(&request, timeout).await?;
         let members: Vec<WireMember> = request.parse_json(&answer)?;
         let cluster = request.cluster_id(&answer)?;
         let mut members: Vec<_> = members.into_iter().map(Member::from).collect();
@@ -185,7 +165,7 @@ impl PeerClient {
         timeout: impl Into<TimeLimit>,
     ) -> Result<ClusterId, ClientError> {
         let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
-        request.cluster_id(&request.run(self, timeout).await?)
+        request.cluster_id(&self.send(&request, timeout).await?)
     }
 
     /// Whether the member at this peer URL runs an upstream etcd. Only etcd answers `/raft/probing`
@@ -201,7 +181,7 @@ impl PeerClient {
     ) -> Result<bool, ClientError> {
         let request =
             GetRequest::new("raft's probe by the peer port", url_under(peer_url, "raft/probing"));
-        match request.run(self, timeout).await?.status {
+        match self.send(&request, timeout).await?.status {
             200 => Ok(true),
             404 => Ok(false),
             status => Err(request.bad_answer_error(&format!("the answer has status {status}"))),
@@ -219,7 +199,7 @@ impl PeerClient {
         timeout: impl Into<TimeLimit>,
     ) -> Result<MemberVersion, ClientError> {
         let request = GetRequest::new("version by the peer port", url_under(peer_url, "version"));
-        let version: WireVersion = request.parse_json(&request.run(self, timeout).await?)?;
+        let version: WireVersion = request.parse_json(&self.send(&request, timeout).await?)?;
         let agreed = !matches!(version.etcdcluster.as_str(), "" | "not_decided");
         Ok(MemberVersion {
             server: version.etcdserver,
@@ -233,13 +213,30 @@ impl PeerClient {
     ///
     /// [`ClientError::Unreachable`] if nothing was sent, [`ClientError::Timeout`],
     /// [`ClientError::Interrupted`], or [`ClientError::BadAnswer`] if the answer is not HTTP/1 or
-    /// its body has more than [`MAX_BODY_BYTES`] bytes.
+    /// its body has more than [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES) bytes.
     pub async fn http_get(
         &self,
         url: &str,
         timeout: impl Into<TimeLimit>,
     ) -> Result<HttpAnswer, ClientError> {
-        GetRequest::new("GET", url.to_owned()).run(self, timeout).await
+        self.send(&GetRequest::new("GET", url.to_owned()), timeout).await
+    }
+
+    async fn send(
+        &self,
+        request: &GetRequest,
+        limit: impl Into<TimeLimit>,
+    ) -> Result<HttpAnswer, ClientError> {
+        let deadline = Deadline::new(limit);
+        let exchange = async {
+            match &self.kept {
+                Some(connections) => connections.get(request, &self.tls).await,
+                None => request.run_on_own_connection(&self.tls).await,
+            }
+        };
+
+        let answer = deadlines::within(|| deadline.for_url(&request.url), exchange).await;
+        answer.unwrap_or_else(|after| Err(request.timeout_error(after)))
     }
 }
 
@@ -301,159 +298,19 @@ pub async fn http_get_if_changed(
     wait: Duration,
     timeout: impl Into<TimeLimit>,
 ) -> Result<Option<HttpAnswer>, ClientError> {
-    let headers = [
+    let mut request = GetRequest::new("GET what is new", url.to_owned());
+    request.headers = vec![
         (IF_NONE_MATCH, known_etag.to_owned()),
         (PREFER_HEADER, format!("wait={}", wait.as_secs())),
     ];
-    let request = GetRequest {
-        headers: headers.to_vec(),
-        ..GetRequest::new("GET what is new", url.to_owned())
-    };
+
     let timeout = wait + Deadline::new(timeout).for_url(url);
-    let answer = request.run(&PeerClient::default(), timeout).await?;
+    let answer = PeerClient::default().send(&request, timeout).await?;
     Ok((answer.status != 304).then_some(answer))
 }
 
 pub(super) fn url_under(peer_url: &str, path: &str) -> String {
     format!("{}/{path}", peer_url.trim_end_matches('/'))
-}
-
-/// One GET request. `what` is its name in errors.
-#[derive(Clone)]
-pub(super) struct GetRequest {
-    what: &'static str,
-    pub(super) url: String,
-    headers: Vec<(HeaderName, String)>,
-}
-
-impl GetRequest {
-    fn new(what: &'static str, url: String) -> GetRequest {
-        GetRequest { what, url, headers: Vec::new() }
-    }
-
-    async fn run(
-        &self,
-        client: &PeerClient,
-        limit: impl Into<TimeLimit>,
-    ) -> Result<HttpAnswer, ClientError> {
-        let deadline = Deadline::new(limit);
-        let answer = async {
-            match &client.kept {
-                Some(connections) => connections.get(self, &client.tls).await,
-                None => self.run_on_own_connection(&client.tls).await,
-            }
-        };
-        let answer = deadlines::within(|| deadline.for_url(&self.url), answer).await;
-        answer.unwrap_or_else(|after| Err(self.timeout_error(after)))
-    }
-
-    async fn run_on_own_connection(&self, tls: &Tls) -> Result<HttpAnswer, ClientError> {
-        let (mut sender, connection) = self.connect(tls).await?;
-        let answer = self.send(&mut sender, false);
-        // The connection is polled here and not in a task of its own, so that it cannot outlive the
-        // request. It may end before the answer has been read from it.
-        tokio::pin!(answer);
-        tokio::select! {
-            answer = &mut answer => answer,
-            _ = connection => answer.await,
-        }
-    }
-
-    pub(super) async fn connect(
-        &self,
-        tls: &Tls,
-    ) -> Result<(SendRequest<Empty<Bytes>>, Connection<TokioIo<Stream>, Empty<Bytes>>), ClientError>
-    {
-        let uri = self.uri()?;
-        let stream = deadlines::connect(tls, &uri, HttpVersions::DirectHttp1).await;
-        let stream = stream.map_err(|error| self.unreachable_error(error))?;
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.http_error(error))
-    }
-
-    pub(super) async fn send(
-        &self,
-        sender: &mut SendRequest<Empty<Bytes>>,
-        keeps_connection: bool,
-    ) -> Result<HttpAnswer, ClientError> {
-        let uri = self.uri()?;
-        let mut request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
-            .header(HOST, deadlines::authority(&self.url));
-        if keeps_connection {
-            sender.ready().await.map_err(|error| self.http_error(error))?;
-        } else {
-            request = request.header(CONNECTION, "close");
-        }
-        let request = self
-            .headers
-            .iter()
-            .fold(request, |request, (name, value)| request.header(name, value))
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| self.unreachable_error(error))?;
-        let response =
-            sender.send_request(request).await.map_err(|error| self.http_error(error))?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
-            if error.is::<LengthLimitError>() {
-                self.bad_answer_error(&format!("the answer is larger than {MAX_BODY_BYTES} bytes"))
-            } else {
-                self.interrupted_error(error)
-            }
-        })?;
-        Ok(HttpAnswer {
-            status: head.status.as_u16(),
-            headers: head.headers,
-            body: body.to_bytes(),
-        })
-    }
-
-    fn uri(&self) -> Result<Uri, ClientError> {
-        let uri: Uri = self.url.parse().map_err(|error| self.unreachable_error(error))?;
-        uri.authority().ok_or_else(|| self.unreachable_error("not a URL with a host"))?;
-        Ok(uri)
-    }
-
-    pub(super) fn timeout_error(&self, after: Duration) -> ClientError {
-        ClientError::Timeout { call: self.what, endpoint: self.url.clone(), after }
-    }
-
-    /// The ID of the cluster that the answering member belongs to.
-    fn cluster_id(&self, answer: &HttpAnswer) -> Result<ClusterId, ClientError> {
-        let named = answer.headers.get("x-etcd-cluster-id").filter(|_| answer.status == 200);
-        named
-            .and_then(|it| it.to_str().ok()?.parse().ok())
-            .ok_or_else(|| self.bad_answer_error("the answer names no cluster"))
-    }
-
-    fn parse_json<T: DeserializeOwned>(&self, answer: &HttpAnswer) -> Result<T, ClientError> {
-        if answer.status != 200 {
-            return Err(self.bad_answer_error(&format!("HTTP status {}", answer.status)));
-        }
-        serde_json::from_slice(&answer.body).map_err(|error| {
-            self.bad_answer_error(&format!("not an etcd member's answer: {error}"))
-        })
-    }
-
-    fn unreachable_error(&self, error: impl Into<Box<dyn StdError + Send + Sync>>) -> ClientError {
-        let (call, endpoint) = (self.what, self.url.clone());
-        ClientError::Unreachable { call, endpoint, source: error.into() }
-    }
-
-    fn http_error(&self, error: hyper::Error) -> ClientError {
-        if error.is_parse() {
-            self.bad_answer_error("not HTTP/1")
-        } else {
-            self.interrupted_error(error.into())
-        }
-    }
-
-    pub(super) fn interrupted_error(&self, source: Box<dyn StdError + Send + Sync>) -> ClientError {
-        ClientError::Interrupted { call: self.what, endpoint: self.url.clone(), source }
-    }
-
-    fn bad_answer_error(&self, what: &str) -> ClientError {
-        let (call, endpoint) = (self.what, self.url.clone());
-        ClientError::BadAnswer { call, endpoint, what: what.to_owned() }
-    }
 }
 
 impl From<WireMember> for Member {

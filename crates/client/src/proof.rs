@@ -6,7 +6,8 @@ use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 
-use super::public_pages::{LOG_SYNCS_METRIC, find_metric};
+use super::metrics_text::find_metric;
+use super::public_pages::LOG_SYNCS_METRIC;
 use super::{Client, ClientError};
 
 /// The key of a put that is never carried out.

@@ -8,8 +8,9 @@ use quorate_io::tls::{Expiry, HttpVersions, find_rejection};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
-use super::peer::{HttpAnswer, PeerClient, url_under};
-use super::{Client, ClientError, OpenStreams, TimeLimit};
+use super::metrics_text::find_metric;
+use super::peer::{PeerClient, url_under};
+use super::{Client, ClientError, HttpAnswer, OpenStreams, TimeLimit};
 
 /// A server that accepts the handshake sends nothing, so its client waits for all of this time.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -160,14 +161,4 @@ impl Client {
             _ => self.timeout().into(),
         }
     }
-}
-
-pub(super) fn find_metric(page: &HttpAnswer, name: &str) -> Option<u64> {
-    let text = String::from_utf8_lossy(&page.body);
-    parse_count(text.lines().find_map(|line| line.strip_prefix(name))?)
-}
-
-/// etcd writes large numbers with an exponent.
-pub(super) fn parse_count(text: &str) -> Option<u64> {
-    text.parse::<f64>().ok()?.to_string().parse().ok()
 }

@@ -1,7 +1,6 @@
 //! Reads a member's status and the hash of its store.
 
 use std::collections::BTreeMap;
-use std::error::Error as _;
 
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::{Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Role};
@@ -10,9 +9,8 @@ use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY};
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 
-use super::deadlines::{self, PATIENCE};
+use super::deadlines;
 use super::{Client, ClientError};
 
 /// A member's status. It comes from the member's local state, so it needs no quorum.
@@ -177,26 +175,6 @@ impl Client {
             revision: header.revision,
         })
     }
-}
-
-/// Asks for the status twice, because the first call also connects, and records how long the second one
-/// takes. Returns whether the member has answered, be it with a refusal.
-pub(super) async fn measure_round_trip(endpoint: &str, channel: &Channel) -> bool {
-    let ask = || async {
-        let mut client = MaintenanceClient::new(channel.clone());
-        let answer = tokio::time::timeout(PATIENCE, client.status(pb::StatusRequest {})).await;
-        // Only a status that the client library has made has a source.
-        answer.is_ok_and(|it| it.err().is_none_or(|it| it.source().is_none()))
-    };
-    if !ask().await {
-        return false;
-    }
-    let begun = Clock.monotonic();
-    let answers = ask().await;
-    if answers {
-        deadlines::record_answer(endpoint, begun);
-    }
-    answers
 }
 
 /// Returns the header of an answer. Every member sends a header, so its absence is an error.

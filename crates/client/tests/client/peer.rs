@@ -80,7 +80,7 @@ async fn what_is_no_member_is_told_apart() {
         http("200 OK\r\nX-Etcd-Cluster-ID: 1", "<html>"),
         http("200 OK", "[]"),
         b"SSH-2.0-OpenSSH_9.2p1\r\n".to_vec(),
-        http("200 OK\r\nX-Etcd-Cluster-ID: 1", &"[".repeat(peer::MAX_BODY_BYTES + 1)),
+        http("200 OK\r\nX-Etcd-Cluster-ID: 1", &"[".repeat(quorate_client::MAX_BODY_BYTES + 1)),
     ];
     for bytes in bad_answers {
         let (url, _) = answer(bytes).await;
