@@ -3,9 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::Ran;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::wire;
 
 use crate::measure::seconds;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::{Process, Signal, all_of};
-use quorate_testkit::wait::now;
+use quorate_testkit::wait::{SOON, now};
 use quorate_testkit::wire::local_keys;
 use quorate_testkit::writer::Writer;
 

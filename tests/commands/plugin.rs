@@ -12,9 +12,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorate::operator::status::ClusterStatus;
-use quorate_testkit::cluster::SOON;
 use quorate_testkit::process::{Process, Ran};
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;

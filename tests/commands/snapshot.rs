@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::ExitKind;
 use quorate_io::proto::etcdserverpb::RangeRequest;
-use quorate_testkit::cluster::SOON;
 use quorate_testkit::member::{Engine, Member, found_together, succeeded};
 use quorate_testkit::process::Ran;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{quorate_binary, wire};
 
 /// The steps after which a restore is not complete yet.

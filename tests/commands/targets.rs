@@ -5,12 +5,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_testkit::cluster::SOON;
 use quorate_testkit::home::Home;
 use quorate_testkit::member::bare;
 use quorate_testkit::process::Ran;
 use quorate_testkit::quorate_binary;
 use quorate_testkit::up::Up;
+use quorate_testkit::wait::SOON;
 
 const TEMPLATE: &str = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: shop}, \
                         spec: {replicas: 1, tls: {}}}";

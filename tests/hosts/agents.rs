@@ -5,12 +5,12 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use quorate_testkit::cluster::{SOON, verify_at};
+use quorate_testkit::cluster::verify_at;
 use quorate_testkit::member::Engine;
 use quorate_testkit::namespaces::shell;
 use quorate_testkit::process::Signal;
 use quorate_testkit::spec::PLAIN_TEXT;
-use quorate_testkit::wait::now;
+use quorate_testkit::wait::{SOON, now};
 use quorate_testkit::writer::Writer;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 

@@ -6,9 +6,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use quorate_testkit::cluster::SOON;
 use quorate_testkit::member::Engine;
-use quorate_testkit::wait::{eventually, now};
+use quorate_testkit::wait::{SOON, eventually, now};
 use quorate_testkit::writer::Writer;
 use quorate_testkit::{on_embedded, wire};
 

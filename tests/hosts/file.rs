@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::thread::sleep;
 
-use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::history::History;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;

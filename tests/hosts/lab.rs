@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
-use quorate_testkit::cluster::{SOON, as_declared, verify_at};
+use quorate_testkit::cluster::{as_declared, verify_at};
 use quorate_testkit::distance::Distance;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
+use quorate_testkit::quorate_binary;
 use quorate_testkit::spec::Spec;
-use quorate_testkit::wait::{eventually, now, throughout};
-use quorate_testkit::wire::{Member, block_on, channel, spawn};
+use quorate_testkit::wait::{SOON, eventually, now, throughout};
+use quorate_testkit::wire::{self, Member, block_on, channel, spawn};
 use quorate_testkit::writer::{Writer, Written};
-use quorate_testkit::{quorate_binary, wire};
 
 use crate::host::{Host, address_of, enter};
 

@@ -1,8 +1,10 @@
 //! `spec.standby` and a founding from a snapshot file, under the agents of three hosts.
 
 use quorate_client::Client;
-use quorate_testkit::cluster::{SOON, etcdctl, verify_at};
+use quorate_testkit::cluster::verify_at;
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::Engine;
+use quorate_testkit::wait::SOON;
 use quorate_testkit::writer::Writer;
 use quorate_testkit::{on_both_engines, on_embedded, wire};
 

@@ -3,7 +3,8 @@
 use std::fs;
 use std::thread::sleep;
 
-use quorate_testkit::cluster::{etcdctl, verify_at};
+use quorate_testkit::cluster::verify_at;
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal};
 use quorate_testkit::{on_both_engines, on_etcd, wire};

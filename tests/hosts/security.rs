@@ -11,11 +11,11 @@ use quorate_cluster::time::parse_time;
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles, Purpose};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
-use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
-use quorate_testkit::spec::PLAIN_TEXT;
-use quorate_testkit::spec::write_whole;
+use quorate_testkit::spec::{PLAIN_TEXT, write_whole};
+use quorate_testkit::wait::SOON;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
 

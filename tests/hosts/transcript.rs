@@ -1,6 +1,6 @@
 //! The etcdctl session of a manual setup on three hosts, with its addresses and member IDs.
 
-use quorate_testkit::cluster::etcdctl;
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 

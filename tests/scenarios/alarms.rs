@@ -4,11 +4,11 @@
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::change_stored_bytes;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, on_etcd, wire};
 
 use crate::remedies::{printed_command, run_in_shell};

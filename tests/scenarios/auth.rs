@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use quorate_cluster::V2Api;
 use quorate_node::home::{NodeHome, NodeState};
-use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
+use quorate_testkit::cluster::Cluster;
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::kill_all_of;
 use quorate_testkit::spec::write_whole;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd, wire};
 
 use crate::tls::tls_endpoints;

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use age::secrecy::ExposeSecret;
-use quorate_testkit::cluster::{Cluster, SOON, verify_at};
+use quorate_testkit::cluster::{Cluster, verify_at};
 use quorate_testkit::files::{delete_dir, flip_stored_text};
 use quorate_testkit::member::{Engine, Member};
 use quorate_testkit::process::{Ran, Signal, kill_all_of};
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::writer::{PREFIX, Written};
 use quorate_testkit::{on_both_engines, quorate_binary, wire};
 use serde_json::Value;

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::{Engine, Member, found_together, free_url};
 use quorate_testkit::process::Ran;
 use quorate_testkit::report::{Problem, Report};
 use quorate_testkit::spec::{Addresses, write_whole};
 use quorate_testkit::up::Up;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{quorate_binary, wire};
 use rustix::process::Signal;
 

@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::commands::{HISTORY, Reach, check_column};
 use quorate_testkit::home::Home;
 use quorate_testkit::member::{bare, succeeded};
 use quorate_testkit::process::Ran;
 use quorate_testkit::quorate_binary;
 use quorate_testkit::up::Up;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use serde_json::Value;
 
 fn shell(line: &str) -> Ran {

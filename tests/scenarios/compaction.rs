@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::Engine;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::remedies::{printed_command, run_in_shell};

@@ -6,10 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::{Engine, Member};
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wait::{SOON, eventually, throughout};
 use quorate_testkit::{on_both_engines, wire};
 
 on_both_engines![

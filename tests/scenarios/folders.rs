@@ -5,14 +5,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::home::Home;
+use quorate_testkit::known_homes::HOMES;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, all_of};
 use quorate_testkit::spec::{Addresses, Spec};
-use quorate_testkit::up::{HOMES, Up};
-use quorate_testkit::wait::eventually;
+use quorate_testkit::up::Up;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, quorate_binary};
 
 on_both_engines![

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::cluster::{Cluster, HASTY};
 use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::small_disk::fill;
 use quorate_testkit::up::Up;
-use quorate_testkit::wait::{eventually, throughout};
-use quorate_testkit::wire::Member;
-use quorate_testkit::{on_both_engines, wire};
+use quorate_testkit::wait::{SOON, eventually, throughout};
+use quorate_testkit::wire::{self, Member};
 
 use super::disks::{find, to_a_stopped_node};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::hanging_disk::HangingDisks;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::report::Report;
-use quorate_testkit::wait::{eventually, now, throughout};
+use quorate_testkit::wait::{SOON, eventually, now, throughout};
 
 on_both_engines![
     a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster,

@@ -4,11 +4,11 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 
 use quorate_node::home::MAX_LOG_BYTES;
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 
 on_both_engines![a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes];
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::{Engine, Member};
 use quorate_testkit::on_both_engines;
-use quorate_testkit::wait::{eventually, now, throughout};
+use quorate_testkit::wait::{SOON, eventually, now, throughout};
 
 on_both_engines![
     a_member_removed_by_hand_joins_again_under_a_new_id,

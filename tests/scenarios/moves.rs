@@ -1,11 +1,11 @@
 //! Clients move from a cluster of the engine under test to a standby, and back. `tests/clients/test_moves.py` has
 //! the faults, the releases of etcd, Kubernetes and Patroni.
 
-use quorate_testkit::cluster::{Cluster, SOON, verify_at};
+use quorate_testkit::cluster::{Cluster, verify_at};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal};
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, quorate_binary, wire};
 
 use crate::tls::tls_endpoints;

@@ -8,10 +8,10 @@ use quorate::local::{LocalExecutor, LocalTurn};
 use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spec};
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
 use quorate_reconcile::{Outcome, carry_out};
-use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::cluster::{Cluster, HASTY};
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Signal, while_stalled};
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wait::{SOON, eventually, throughout};
 use quorate_testkit::wire::block_on;
 use quorate_testkit::{on_both_engines, on_etcd};
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use quorate_cluster::{Exit, ExitKind, MemberId, Timestamp, founding_cluster_id};
 use quorate_node::home::NodeHome;
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::report::Report;
-use quorate_testkit::wait::{eventually, now, throughout};
+use quorate_testkit::wait::{SOON, eventually, now, throughout};
 use quorate_testkit::wire::{Member, vouched_list};
 
 on_both_engines![

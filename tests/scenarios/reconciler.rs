@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::cluster::{Cluster, HASTY};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 
 on_both_engines![
     members_outlive_a_killed_up_and_the_next_one_adopts_them,

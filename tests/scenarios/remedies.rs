@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::process::Ran;
 use quorate_testkit::quorate_binary;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 
 /// Waits until a problem has a command with these words, and returns that command.
 pub(crate) fn printed_command(cluster: &Cluster, words: &str) -> String {

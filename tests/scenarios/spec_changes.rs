@@ -4,13 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_client::peer::http_get;
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::ports::free_port;
 use quorate_testkit::spec::write_whole;
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wait::{SOON, eventually, throughout};
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
 

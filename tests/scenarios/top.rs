@@ -11,10 +11,10 @@ use quorate_engine::mvcc::{Record, Revision};
 use quorate_engine::snapshot_file::{AppendRecord, FileError, merge};
 use quorate_io::clock::Clock;
 use quorate_io::proto::mvccpb::KeyValue;
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran};
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, quorate_binary, wire};
 use serde_json::{Value, json};
 

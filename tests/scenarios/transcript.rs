@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_cluster::founding_member_id;
-use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
+use quorate_testkit::cluster::Cluster;
+use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::home::Home;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
 use quorate_testkit::spec::{Addresses, Spec, write_whole};
 use quorate_testkit::up::Up;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::writer::{Acked, PREFIX, Writer};
 use quorate_testkit::{on_both_engines, wire};
 

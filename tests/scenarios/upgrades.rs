@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_testkit::changed_etcd::{PANICS, install, install_binary};
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wait::{SOON, eventually, throughout};
 use quorate_testkit::{on_both_engines, on_etcd, wire};
 
 on_both_engines![

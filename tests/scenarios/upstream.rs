@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
-use quorate_testkit::wait::eventually;
+use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_etcd, wire};
 
 on_etcd![

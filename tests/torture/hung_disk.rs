@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_testkit::chance::Chance;
-use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::cluster::Cluster;
 use quorate_testkit::hanging_disk::HangingDisks;
 use quorate_testkit::linearizability::check::check;
 use quorate_testkit::linearizability::clients::{Clients, Habit};
 use quorate_testkit::linearizability::truth::Truth;
 use quorate_testkit::linearizability::watchers::{Watchers, compare, same_everywhere};
 use quorate_testkit::process::Ran;
-use quorate_testkit::wait::{eventually, now};
+use quorate_testkit::wait::{SOON, eventually, now};
 use quorate_testkit::wire;
 
 const MAX_OUTAGE: Duration = Duration::from_secs(5);

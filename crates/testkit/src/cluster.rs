@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::etcdctl::etcdctl;
 use super::history::History;
 use super::home::Home;
 use super::member::Engine;
@@ -13,15 +14,10 @@ use super::process::{NodeProcesses, Process, Ran, Signal};
 use super::report::Report;
 use super::spec::{Addresses, Spec, write_whole};
 use super::up::Up;
-use super::wait::eventually;
+use super::wait::{SOON, eventually};
 use super::wire::{self, List, Member};
 use super::writer::{PREFIX, Writer, Written, value_of};
 use crate::quorate_binary;
-
-/// How long a cluster may take to come up, or to heal once the cause is known. Far more than it
-/// takes, also where several members join one after the other; a test that waits this long has
-/// failed.
-pub const SOON: Duration = Duration::from_mins(2);
 
 /// A remediation delay that is over before any test has looked on for long.
 pub const HASTY: &str = "unhealthySeconds: 3";
@@ -463,18 +459,6 @@ pub fn verify_at(endpoints: &[String], written: &Written) {
         hashes.values().all(|hash| Some(hash) == first),
         "members differ at revision {revision}: {hashes:#?}"
     );
-}
-
-/// Runs an unmodified etcdctl, with more patience than its five seconds.
-pub fn etcdctl(api: u8, endpoints: &[String], args: &[&str]) -> Ran {
-    let endpoints = endpoints.join(",");
-    let mut all = vec!["--endpoints", endpoints.as_str()];
-    all.extend(match api {
-        2 => ["--timeout=30s", "--total-timeout=30s"],
-        _ => ["--dial-timeout=30s", "--command-timeout=30s"],
-    });
-    all.extend(args);
-    Ran::with_env("etcdctl", &all, &[("ETCDCTL_API", &api.to_string())])
 }
 
 impl Drop for Cluster {

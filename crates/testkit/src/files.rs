@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::SOON;
-use crate::wait::eventually;
+use crate::wait::{SOON, eventually};
 
 /// Copies a directory that nobody writes to, to where there is none yet.
 pub fn copy_dir(from: &Path, to: &Path) {

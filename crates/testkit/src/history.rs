@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::cluster::SOON;
 use super::wait::eventually;
 use super::wire::{List, block_on, channel, local_list, spawn, vouched_list};
+use crate::wait::SOON;
 
 /// What the list said of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

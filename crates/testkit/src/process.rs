@@ -8,7 +8,7 @@ use std::time::Duration;
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
-use super::up::{HOMES, homes_beside};
+use super::known_homes::{HOMES, homes_beside};
 use super::wait::eventually;
 
 /// How long a killed process may take to be gone: it may hang in a write to a busy disk.

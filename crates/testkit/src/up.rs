@@ -6,18 +6,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use super::client_threads::choose_client_threads;
+use super::known_homes::{HOMES, homes_beside};
 use super::process::{Process, Signal};
 use super::wait::{eventually, now};
 use crate::quorate_binary;
-
-/// The variable that names the folder of known homes: each test has its own, and leaves the
-/// machine's alone.
-pub const HOMES: &str = "QUORATE_HOMES";
-
-/// The folder of known homes of the test that has this home.
-pub fn homes_beside(home: &Path) -> PathBuf {
-    home.with_file_name("homes")
-}
 
 /// A running, or ended, `quorate up`. Ends with `kill -9` when dropped.
 pub struct Up {

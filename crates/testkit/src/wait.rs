@@ -4,6 +4,11 @@ use std::fmt::Display;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// How long a cluster may take to come up, or to heal once the cause is known. Far more than it
+/// takes, also where several members join one after the other; a test that waits this long has
+/// failed.
+pub const SOON: Duration = Duration::from_mins(2);
+
 /// The time now.
 #[allow(clippy::disallowed_methods, reason = "tests measure what really happens")]
 pub fn now() -> Instant {

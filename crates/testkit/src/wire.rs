@@ -238,7 +238,7 @@ pub fn use_up_quota(endpoints: &[String]) -> i64 {
 /// revision. An upstream etcd also counts the unused space of its file, and an alarm for that does not stay.
 pub fn fill_with_history(endpoints: &[String], quota_bytes: u64) -> i64 {
     let etcdctl = |args: &[&str]| {
-        let ran = crate::cluster::etcdctl(3, endpoints, args);
+        let ran = crate::etcdctl::etcdctl(3, endpoints, args);
         if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
     };
     crate::wait::eventually("an alarm for history", LONG_PATIENCE * 2, || {

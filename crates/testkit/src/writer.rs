@@ -16,9 +16,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::cluster::SOON;
 use super::wait::{eventually, now};
 use super::wire::{block_on, channel, spawn};
+use crate::wait::SOON;
 
 /// After this long without an acknowledgement, a write has failed. An election takes a second or
 /// two; on a machine that others keep busy it may take several times that.

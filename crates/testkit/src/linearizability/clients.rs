@@ -16,8 +16,7 @@ use tonic::transport::Channel;
 
 use super::operation::{Answer, Ask, Kv, Operation, PREFIX};
 use crate::chance::{Chance, mix};
-use crate::cluster::SOON;
-use crate::wait::{eventually, now};
+use crate::wait::{SOON, eventually, now};
 use crate::wire::{block_on, channel, spawn};
 
 /// After this long without an answer nobody knows what became of a request.

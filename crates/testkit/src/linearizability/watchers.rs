@@ -17,10 +17,8 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use super::clients::{end, told};
 use super::operation::{Event, PREFIX};
 use super::truth::EMPTY;
-use crate::cluster::SOON;
-use crate::wait::eventually;
-use crate::wire;
-use crate::wire::{block_on, channel, spawn};
+use crate::wait::{SOON, eventually};
+use crate::wire::{self, block_on, channel, spawn};
 
 /// After this long in silence, another member is asked: this one may be frozen.
 const SILENCE: Duration = Duration::from_secs(3);
