@@ -15,7 +15,7 @@ tokio::task_local! {
     static CURRENT: Connection;
 }
 
-/// A client's connection, as the holder of [shares](super::fair_share).
+/// A client's connection, as the holder of [shares](super::fairness::fair_share).
 #[derive(Clone, Debug)]
 pub(super) struct Connection(Arc<Inner>);
 

@@ -28,23 +28,24 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::Service as _;
 
 use super::auth::{Access, AuthService, Credentials};
-use super::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
 use super::clients::Client;
 use super::cluster::ClusterService;
 use super::concurrency::ConcurrencyService;
 use super::connection::Connection;
-use super::gate::MoveService;
-use super::grpc_status::to_grpc_go_error;
-use super::health::HealthService;
+use super::grpc::health::HealthService;
+use super::grpc::methods::{self, CallKind, LearnerAccess, Method, Service};
+use super::grpc::reflection;
+use super::grpc::status::to_grpc_go_error;
+use super::grpc::unary::{self, UnaryRequest};
 use super::kv::KvService;
-use super::large_response::LargeResponse;
+use super::kv::large_response::LargeResponse;
 use super::lease::LeaseService;
 use super::maintenance::MaintenanceService;
-use super::methods::{self, CallKind, LearnerAccess, Method, Service};
+use super::metrics::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
 use super::replica_access::Api;
-use super::unary::{self, UnaryRequest};
+use super::server::gate::MoveService;
 use super::usage::UsageService;
-use super::{gateway, http, reflection};
+use super::{gateway, http};
 use crate::api_error::ApiError;
 use crate::apply::Caller;
 use crate::replica::Replica;
@@ -324,7 +325,7 @@ impl<R: Replica> Dispatcher<R> {
         request.method() != hyper::Method::OPTIONS && http::is_probe(request.uri().path())
     }
 
-    /// Handles a call of the KV service without tonic if the request allows it (`unary.rs`).
+    /// Handles a call of the KV service without tonic if the request allows it (`grpc/unary.rs`).
     fn handle_without_tonic<Q: Message + Default, A: Message, F>(
         &self,
         caller: Option<Caller>,

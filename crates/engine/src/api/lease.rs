@@ -19,13 +19,12 @@ use quorate_io::proto::etcdserverpb::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::auth::split_request;
-use super::charged_body::Prepaid;
-use super::grpc_status::to_grpc_go_error;
-use super::large_response::SMALL_RESPONSE_BYTES;
+use super::fairness::charged_body::Prepaid;
+use super::grpc::status::to_grpc_go_error;
+use super::kv::large_response::SMALL_RESPONSE_BYTES;
 use super::replica_access::{Api, requires_leader};
 use crate::api_error::ApiError;
-use crate::apply;
-use crate::apply::{Caller, KeyAccess, Operation, check};
+use crate::apply::{self, Caller, KeyAccess, Operation, check};
 use crate::replica::Replica;
 
 /// What a lease takes in the list of all leases, and in its encoding.

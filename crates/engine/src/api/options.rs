@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::AuthOptions;
-use super::gate::Mover;
+use super::server::gate::Mover;
 
 /// Limits and timeouts of the API.
 #[derive(Clone, Debug)]

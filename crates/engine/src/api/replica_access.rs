@@ -18,19 +18,18 @@ use tonic::{Response, Status};
 
 use super::auth::PasswordHasher;
 use super::clients::Clients;
-use super::grpc_timeout::parse_grpc_timeout;
-use super::hash_cache::HashCache;
-use super::memory_budget::MemoryBudget;
+use super::fairness::memory_budget::MemoryBudget;
+use super::fairness::proposal_queue::ProposalQueue;
+use super::fairness::read_threads::ReadThreads;
+use super::grpc::timeout::parse_grpc_timeout;
+use super::maintenance::hash_cache::HashCache;
+use super::maintenance::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
 use super::metrics::Metrics;
+use super::metrics::slow_calls::SlowCallLogger;
 use super::options::ApiOptions;
-use super::proposal_queue::ProposalQueue;
-use super::read_threads::ReadThreads;
-use super::slow_calls::SlowCallLogger;
-use super::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
-use super::stalled::StallSignal;
+use super::server::stalled::StallSignal;
 use crate::api_error::ApiError;
-use crate::apply;
-use crate::apply::{Caller, Operation};
+use crate::apply::{self, Caller, Operation};
 use crate::replica::{RaftStatus, Replica};
 
 /// The version of etcd whose API this server offers. Clients such as kube-apiserver choose by it

@@ -10,7 +10,7 @@ use tonic::{IntoRequest, Status};
 
 use super::Api;
 use super::kv::KvService;
-use super::large_response::LargeResponse;
+use super::kv::large_response::LargeResponse;
 use crate::raft::RaftNode;
 
 /// Makes a call, and waits for `pause` before it reads the response.

@@ -2,7 +2,7 @@
 //! threads, so that no number of logins delays the other calls or raft's heartbeats.
 
 use crate::api::connection::Connection;
-use crate::api::fair_share::{FairShare, Limits};
+use crate::api::fairness::fair_share::{FairShare, Limits};
 use crate::api_error::ApiError;
 
 /// bcrypt ignores the rest of a longer password.

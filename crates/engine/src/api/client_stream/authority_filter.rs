@@ -20,7 +20,7 @@
 use axum::http::uri::Authority;
 
 use super::hpack;
-use crate::api::http_limits;
+use crate::api::server::http_limits;
 
 /// The first bytes of an HTTP/2 client (RFC 9113 §3.4).
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

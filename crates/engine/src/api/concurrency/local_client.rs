@@ -24,7 +24,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::ConcurrencyService;
 use crate::api::dispatch::{ResponseFuture, WatchHandler};
 use crate::api::kv::KvService;
-use crate::api::large_response::LargeResponse;
+use crate::api::kv::large_response::LargeResponse;
 use crate::api::lease::LeaseService;
 use crate::api::replica_access::Api;
 use crate::api_error::ApiError;

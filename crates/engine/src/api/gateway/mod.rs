@@ -22,7 +22,7 @@ use tonic::body::Body;
 use self::requests::RequestReader;
 pub(super) use self::routes::is_gateway_path;
 use super::dispatch::ResponseFuture;
-use super::memory_budget::MemoryBudget;
+use super::fairness::memory_budget::MemoryBudget;
 
 /// Answers a request by passing it to `call_grpc`. `max_message_bytes` is the limit for gRPC.
 pub(super) async fn handle(

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::api::call_metrics::MESSAGE_HEADER_BYTES;
+use crate::api::grpc::MESSAGE_HEADER_BYTES;
 
 /// How long a client may take to send its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

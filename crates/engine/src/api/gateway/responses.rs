@@ -20,9 +20,9 @@ use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use super::watch_lines::watch_lines;
-use crate::api::charged_body::Prepaid;
-use crate::api::large_response::MessageLength;
-use crate::api::memory_budget::MemoryBudget;
+use crate::api::fairness::charged_body::Prepaid;
+use crate::api::fairness::memory_budget::MemoryBudget;
+use crate::api::kv::large_response::MessageLength;
 use crate::api_error::ApiError;
 use crate::platform::threads;
 

@@ -85,7 +85,7 @@ fn strip_version(path: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::methods;
+    use crate::api::grpc::methods;
 
     #[test]
     fn every_defined_method_is_dispatched_and_has_a_route_if_it_has_one_in_etcd() {

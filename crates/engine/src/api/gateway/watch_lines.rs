@@ -13,8 +13,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::responses::{MAX_QUICK_MESSAGE_BYTES, error_line, result_line, translate};
-use crate::api::call_metrics::MESSAGE_HEADER_BYTES;
-use crate::api::memory_budget::{MemoryBudget, Reservation};
+use crate::api::fairness::memory_budget::{MemoryBudget, Reservation};
+use crate::api::grpc::MESSAGE_HEADER_BYTES;
 
 /// Small events take this many times their length while they are decoded.
 const MEMORY_PER_MESSAGE_BYTE: usize = 16;

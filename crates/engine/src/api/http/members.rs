@@ -15,9 +15,9 @@ use quorate_types::MemberId;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::super::peer_urls::normalize_peer_urls;
 use super::super::replica_access::Api;
 use super::{error_response, json_response, refuse_other_methods};
+use crate::api::cluster::peer_urls::normalize_peer_urls;
 use crate::api_error::ApiError;
 use crate::replica::Replica;
 

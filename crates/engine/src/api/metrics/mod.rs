@@ -4,9 +4,11 @@
 //! requested ([`scrape`]), so that they cost nothing in between. `docs/metrics.md` describes each
 //! metric, and a test compares it with this module.
 
+pub(super) mod call_metrics;
 mod family;
 mod process;
 mod scrape;
+pub(super) mod slow_calls;
 
 use std::array;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +23,7 @@ use prometheus::{
 };
 pub(super) use scrape::ScrapedState;
 
-use super::methods::{self, CallKind, Method};
+use super::grpc::methods::{self, CallKind, Method};
 use crate::apply::OperationCounts;
 use crate::platform::locks::RwLock;
 use crate::watch::WatchHub;

@@ -15,9 +15,9 @@ use tonic::Status;
 
 use super::memory::StreamMemory;
 use super::stream::WatchStream;
-use crate::api::call_metrics::MESSAGE_HEADER_BYTES;
 use crate::api::connection::Connection;
-use crate::api::memory_budget::FLOOR_BYTES;
+use crate::api::fairness::memory_budget::FLOOR_BYTES;
+use crate::api::grpc::MESSAGE_HEADER_BYTES;
 use crate::api_error::ApiError;
 use crate::limits::Limit;
 use crate::mvcc::ReadError;

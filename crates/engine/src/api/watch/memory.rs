@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 
-use crate::api::memory_budget::{MemoryBudget, Reservation};
+use crate::api::fairness::memory_budget::{MemoryBudget, Reservation};
 
 /// One reservation at a time, for code that polls.
 #[derive(Default)]

@@ -14,12 +14,12 @@ use tokio::time::{Sleep, sleep};
 use tonic::{Status, Streaming};
 
 use super::super::clients::WatchCount;
-use super::super::grpc_status::to_grpc_go_error;
 use super::super::lease::wait_for_stream_end;
 use super::super::replica_access::Api;
 use super::kept_view::KeptView;
 use super::memory::StreamMemory;
 use super::permissions::WatchPermissions;
+use crate::api::grpc::status::to_grpc_go_error;
 use crate::api_error::ApiError;
 use crate::checkpoint::without_waiting;
 use crate::platform;

@@ -1,0 +1,100 @@
+//! Makes writes wait for the memory of their responses. A client that does not
+//! read is thus slowed down before further responses are made for it.
+
+use quorate_io::proto::etcdserverpb::TxnRequest;
+
+use super::memory_budget::{FLOOR_BYTES, Reservation};
+use crate::api::connection::Connection;
+use crate::api::kv::large_response::{BUFFER_BYTES, SMALL_RESPONSE_BYTES};
+use crate::api::replica_access::Api;
+use crate::api_error::ApiError;
+use crate::apply::{Answer, Operation, ReadRequest};
+use crate::limits::Limit;
+use crate::mvcc::KeyRange;
+use crate::replica::Replica;
+
+/// A transaction needs a reservation unless the reads of so many like it fit into the budget.
+const UNRESERVED_TXNS: usize = 128;
+
+impl<R: Replica> Api<R> {
+    /// The size of the values that are read from the store when an operation is applied: those that its
+    /// puts keep, and the previous one that a single put returns. Refuses an operation whose kept values
+    /// could never fit, because once it is committed, every member has to hold them.
+    pub(in crate::api) fn stored_value_bytes(
+        &self,
+        operation: &Operation,
+    ) -> Result<usize, ApiError> {
+        let (kept, previous) = self.replica().read(|state| {
+            let previous = match operation {
+                Operation::Put(it) if it.prev_kv => {
+                    state.kv.summary(&KeyRange::One(it.key.clone())).record_bytes
+                }
+                _ => 0,
+            };
+            (state.kept_value_bytes(operation), previous)
+        });
+        if kept > self.options().memory_limit / 4 * 3 {
+            return Err(ApiError::KeptValuesTooLarge);
+        }
+        Ok(kept + previous)
+    }
+
+    /// Holds back a write that may return pairs while its connection has more than its share of
+    /// unsent responses. Once the write is committed, its response has to be made.
+    pub(in crate::api) async fn wait_for_unsent(
+        &self,
+        operation: &Operation,
+    ) -> Result<(), ApiError> {
+        let may_return_pairs = match operation {
+            Operation::Put(it) => it.prev_kv,
+            Operation::DeleteRange(it) => it.prev_kv,
+            Operation::Txn(_) => true,
+            _ => false,
+        };
+        if may_return_pairs && Connection::current().unsent_bytes() > FLOOR_BYTES {
+            self.unsent_memory.reserve(0).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the memory that the reads of a writing transaction are expected to take, because
+    /// applying it cannot wait. `None` if they take little, or if it does not come in time: frozen
+    /// readers must not stop writes, and the replica has a budget of its own.
+    pub(in crate::api) async fn reserve_for_reads(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<Option<Reservation>, ApiError> {
+        let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
+        self.response_memory.check_fits(bytes)?;
+        if !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
+            && bytes <= self.options().response_bytes() / UNRESERVED_TXNS
+        {
+            return Ok(None);
+        }
+        let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
+        Ok(tokio::time::timeout(self.options().request_timeout() / 2, memory).await.ok())
+    }
+
+    /// Adds the memory for sending it to the answer of a write. This cannot be refused, because the
+    /// write is committed.
+    pub(in crate::api) async fn with_memory<T>(
+        &self,
+        answer: Answer<T>,
+        reserved: Option<Reservation>,
+    ) -> (Answer<T>, Reservation) {
+        if let Some(memory) = reserved {
+            return (answer, memory);
+        }
+        let unread_bytes = answer.1.as_ref().map(|it| it.bytes());
+        let mut memory =
+            self.unsent_memory.charge(unread_bytes.map_or(0, |_| SMALL_RESPONSE_BYTES));
+        if let Some(bytes) =
+            unread_bytes.filter(|it| Limit::UnreservedResponseBytes.is_exceeded_by(*it))
+        {
+            let bytes = BUFFER_BYTES.min(bytes + SMALL_RESPONSE_BYTES);
+            // The box keeps this rare case from enlarging the future of every transaction.
+            memory = Box::pin(self.response_memory.clone().wait_for(bytes)).await;
+        }
+        (answer, memory)
+    }
+}
