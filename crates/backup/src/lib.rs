@@ -46,7 +46,10 @@ pub use former::Bootstrap;
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
 pub use point::Point;
-pub use quorate_cluster::backup::job::{ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange, RestoreReport, Timeline, V2_KEYS_WARNING};
+pub use quorate_cluster::backup::job::{
+    ClusterName, Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
+    RestoreReport, Timeline, V2_KEYS_WARNING,
+};
 pub use quorate_cluster::time::{Schedule, format_time, parse_time};
 pub use restore::{Reader, Resolved};
 pub use room::{Reserve, SparingWriter};

@@ -1,8 +1,11 @@
 //! Judges a change of the members' program or settings by its canary (safety 49). The rules
 //! follow that verdict through [`rollout_gate`](crate::rollout_gate).
 
-use quorate_cluster::{Alarm, BackupMode, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Wanted};
 use quorate_cluster::rollout::{Canary, FailedChange, RolloutRecord, Setup, TestWrite};
+use quorate_cluster::{
+    Alarm, BackupMode, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role,
+    Wanted,
+};
 
 use crate::proof::TEST_WRITE_BYTES;
 use crate::rollout_gate::wait_for_backup;

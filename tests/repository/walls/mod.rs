@@ -1,12 +1,15 @@
 //! Checks the walls that manifests cannot express: which modules of one crate may import each other,
 //! which are pure, where a dependency may be named, and who may read the clock or take a turn.
+//! `cycles.rs` checks that the modules of a crate form no cycle.
 //!
 //! The checker reads the source as text, so it also sees what is compiled out; `source.rs` says what
 //! it understands of Rust. `engine/raft` stands for the module `raft` of the crate `quorate-engine`.
 
 #![allow(unreachable_pub, missing_docs, reason = "a test's own modules have no outside")]
 
+mod cycles;
 mod source;
+mod test_code;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -381,7 +384,7 @@ fn check(file: &str, text: &str) -> Vec<String> {
     let is_pure = takes_objects || is_one_of(PURE);
     let mut faults = Vec::new();
 
-    for Named { line, path } in source::paths(text, &home) {
+    for Named { line, path, .. } in source::paths(text, &home) {
         match path {
             P::Ours(path) => {
                 faults.extend(inside(&home, &path).map(|fault| (line, fault)));

@@ -8,6 +8,8 @@
 pub struct Named {
     pub line: usize,
     pub path: Path,
+    /// The name that a `use` gives it, which is `*` for a glob; `None` for a path outside of `use`.
+    pub imported_as: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -94,7 +96,7 @@ impl Reader {
                 "extern" if self.peek(1) == "crate" => {
                     let line = self.tokens[self.at].line;
                     let name = vec![self.peek(2).to_owned()];
-                    self.name(line, name);
+                    self.name(line, name, None);
                     self.at += 2;
                 }
                 first if is_word(first) && (self.is_sep(1) || first == "crate") => {
@@ -118,7 +120,7 @@ impl Reader {
         self.at += 1;
         // `pub(crate)` names nothing.
         if path != ["crate"] {
-            self.name(line, path);
+            self.name(line, path, None);
         }
     }
 
@@ -126,6 +128,7 @@ impl Reader {
     fn tree(&mut self, prefix: &[String]) {
         let mut path = prefix.to_vec();
         let line = self.tokens.get(self.at).map_or(0, |t| t.line);
+        let mut alias = None;
         loop {
             match self.peek(0).to_owned().as_str() {
                 "{" => {
@@ -141,10 +144,18 @@ impl Reader {
                     self.at += 1;
                     return;
                 }
-                "as" => self.at += 2,
+                "as" => {
+                    alias = Some(self.peek(1).to_owned());
+                    self.at += 2;
+                }
                 "self" if !path.is_empty() => self.at += 1,
-                // A glob names its module; a macro's `$crate` is `crate`.
-                ":" | "*" | "$" => self.at += 1,
+                // A glob names its module.
+                "*" => {
+                    alias = Some("*".to_owned());
+                    self.at += 1;
+                }
+                // A macro's `$crate` is `crate`.
+                ":" | "$" => self.at += 1,
                 word if is_word(word) => {
                     path.push(word.to_owned());
                     self.at += 1;
@@ -152,10 +163,11 @@ impl Reader {
                 _ => break,
             }
         }
-        self.name(line, path);
+        let imported_as = alias.or_else(|| path.last().cloned());
+        self.name(line, path, imported_as);
     }
 
-    fn name(&mut self, line: usize, path: Vec<String>) {
+    fn name(&mut self, line: usize, path: Vec<String>, imported_as: Option<String>) {
         let mut at = match path.first().map(String::as_str) {
             None => return,
             Some("crate") => Some(self.home[..1].to_vec()),
@@ -175,7 +187,7 @@ impl Reader {
         } else {
             Path::Other(path)
         };
-        self.found.push(Named { line, path });
+        self.found.push(Named { line, path, imported_as });
     }
 }
 
