@@ -39,8 +39,8 @@ const LIBRARY_LEVELS: &str = "\
     rustls=off,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 
-/// The modules that the root library re-exports, and the targets under which they log. Of several
-/// that match a name, the first one applies.
+/// The names by which a filter can select a part of Quorate, and the targets under which those parts
+/// log. Of several that match a name, the first one applies.
 const MODULE_TARGETS: &[(&str, &str)] = &[
     ("quorate::execute::hosts", "quorate::hosts"),
     ("quorate::execute::local", "quorate::local"),
@@ -50,6 +50,7 @@ const MODULE_TARGETS: &[(&str, &str)] = &[
     ("quorate::wal", "quorate_node::wal"),
     ("quorate::backup", "quorate_backup"),
     ("quorate::client", "quorate_client"),
+    ("quorate::engine::platform::sockets", "quorate_io::sockets"),
     ("quorate::engine", "quorate_engine"),
     ("quorate::node", "quorate_node"),
 ];

@@ -4,9 +4,7 @@
 use std::path::Path;
 
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
-use quorate_engine::platform::sockets::{
-    check_free, describe_listen_error, find_listening_process,
-};
+use quorate_io::sockets::{check_free, describe_listen_error, find_listening_process};
 
 use super::succession::Successor;
 use super::{Observer, default_home};

@@ -10,7 +10,7 @@ use quorate_client::{ClientError, TimeLimit, peer};
 use quorate_cluster::spec::NodePorts;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{ClusterId, NodeName, Wanted, founding_cluster_id, founding_member_id};
-use quorate_engine::platform::sockets;
+use quorate_io::sockets;
 use quorate_io::tls::{HttpVersions, NO_TLS_REASON, ServerTrust, Tls, TlsSettings, find_rejection};
 use quorate_node::listen_urls;
 use tokio::time::timeout;

@@ -129,7 +129,7 @@ pub async fn run(
     let kube = kube::Client::try_from(call_config).map_err(|e| no_kubernetes(Box::new(e)))?;
     let clients = KubeClients { kube, watch_client };
     let metrics = Arc::new(Metrics::new()?);
-    let listener = quorate_engine::platform::sockets::open(options.listen)
+    let listener = quorate_io::sockets::open(options.listen)
         .map_err(|source| OperatorError::Listen { address: options.listen, source })?;
     tracing::info!(listen = %options.listen, identity = options.identity, "the operator runs");
     let lease = lease_health::LeaseHealth::default();

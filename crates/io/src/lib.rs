@@ -1,9 +1,11 @@
-//! What servers and clients both need: the clock, signals, other programs, etcd's API as Rust types, and TLS.
+//! What servers and clients both need: the clock, signals, other programs, listening sockets,
+//! etcd's API as Rust types, and TLS.
 
 pub mod clock;
 pub mod direct;
 pub mod programs;
 pub mod proto;
+pub mod sockets;
 mod stop_signals;
 pub mod test_abort;
 pub mod tls;

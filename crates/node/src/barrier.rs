@@ -35,13 +35,13 @@ use hyper::body::Bytes;
 use quorate_client::ClientError;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, FoundingId, MemberId, root_cause};
-use quorate_engine::platform::sockets;
+use quorate_io::sockets;
 use quorate_io::tls::{Listener, PLAIN_TEXT_REFUSAL, Tls};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::waiting::WaitReminder;
 use super::{listen_urls, notify, state_page};
+use super::waiting::WaitReminder;
 
 /// The HTTP path at which a node that waits at the barrier answers on its peer port.
 const FOUNDING_PATH: &str = "/quorate/founding";

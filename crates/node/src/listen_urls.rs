@@ -8,7 +8,7 @@ use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{ExitKind, checked_url};
 use quorate_engine::api::SocketFile;
-use quorate_engine::platform::sockets::{self, AddressInUse};
+use quorate_io::sockets::{self, AddressInUse};
 use quorate_io::tls::Tls;
 use tokio::net::TcpSocket;
 
@@ -155,7 +155,7 @@ impl From<AddressInUse> for StartRefusal {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::platform::sockets::{bind, listen};
+    use quorate_io::sockets::{bind, listen};
 
     use super::*;
 

@@ -10,9 +10,9 @@ use quorate_backup::{
 use quorate_cluster::Timestamp;
 use quorate_cluster::render::backup::CLUSTER_NAME_VARIABLE;
 use quorate_cluster::spec::BackupSpec;
-use quorate_engine::platform::sockets;
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
+use quorate_io::sockets;
 use quorate_node::embedded::LogSettings;
 use quorate_node::listen_urls;
 

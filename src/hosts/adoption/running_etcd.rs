@@ -14,7 +14,7 @@ use quorate_client::{Client, ClientError, Credentials, Refusal};
 use quorate_cluster::render::{NodeConfig, flag_settings};
 use quorate_cluster::tls::{TlsMode, TlsStage, with_scheme};
 use quorate_cluster::{MemberId, MemberList, WantedNode};
-use quorate_engine::platform::sockets::find_listening_process;
+use quorate_io::sockets::find_listening_process;
 use quorate_node::data::read_ids;
 use quorate_node::home::{NodeHome, Service, ServiceConfigFile, ServiceFormat, ServiceState};
 use quorate_node::listen_urls::{is_https, socket_address};

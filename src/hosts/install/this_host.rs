@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_cluster::render;
-use quorate_engine::platform::sockets::{
-    check_free, describe_listen_error, find_listening_process,
-};
+use quorate_io::sockets::{check_free, describe_listen_error, find_listening_process};
 use quorate_node::home::{NodeHome, engine_dir};
 use quorate_node::listen_urls;
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, METRICS_URLS_SETTING};

@@ -13,7 +13,6 @@
 
 #[cfg(feature = "simulation")]
 pub mod simulated;
-pub mod sockets;
 #[cfg(not(feature = "simulation"))]
 mod system;
 

@@ -148,11 +148,10 @@ pub(crate) mod net {
     use std::io;
 
     use hyper::Uri;
+    use quorate_io::sockets::{self, AddressInUse};
     use quorate_io::tls;
     use quorate_io::tls::{HttpVersions, Tls};
     use quorate_types::MemberId;
-
-    use super::super::sockets::{self, AddressInUse};
 
     /// A socket that is bound to an address but does not listen yet.
     pub type BoundPort = tokio::net::TcpSocket;

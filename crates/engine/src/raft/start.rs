@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, join_all};
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 use quorate_io::clock::{Clock, Moment};
+use quorate_io::sockets::AddressInUse;
 use quorate_io::tls::Tls;
 use tokio::sync::{Notify, watch};
 
@@ -38,7 +39,6 @@ use crate::log::{Log, LogError, MemberIds};
 use crate::logins::Logins;
 use crate::mvcc::{RecordSource, Revision, StoreError};
 use crate::platform::locks::Mutex;
-use crate::platform::sockets::AddressInUse;
 use crate::platform::{BoundPort, net, threads};
 use crate::replica::RaftStatus;
 use crate::transport::{Identity, InFlightLimit, PeerServer, Peers, TransportLimits, serve};

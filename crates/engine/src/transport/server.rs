@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_io::clock::Clock;
+use quorate_io::sockets::AcceptErrorLogger;
 use quorate_io::tls::Tls;
 use quorate_types::MemberId;
 use tokio::sync::watch;
@@ -30,7 +31,6 @@ use super::{Lane, PeerService, TransportLimits};
 use crate::platform::locks::Mutex;
 use crate::platform::net;
 use crate::platform::net::{Listener, Socket, Stream};
-use crate::platform::sockets::AcceptErrorLogger;
 
 /// The maximum length of a request's headers, in bytes.
 const MAX_HEADER_BYTES: usize = 16 << 10;

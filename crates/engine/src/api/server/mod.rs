@@ -13,9 +13,9 @@ pub(super) mod listener;
 pub(super) mod stalled;
 mod stream_scheduler;
 
+use std::io;
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_io::direct::Opener;
+use quorate_io::sockets::{AcceptErrorLogger, ConnectionLimitLogger};
 use quorate_io::tls::Stream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -35,6 +36,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
+use crate::replica::Replica;
 use self::gate::{Pass, identify};
 use self::http_limits::{http1_builder, http2_builder};
 use self::listener::{ClientListener, ClientSocket};
@@ -46,8 +48,6 @@ use super::dispatch::{Dispatcher, ResponseFuture, WatchHandler};
 use super::fairness::charged_body::ChargedBody;
 use super::options::ApiOptions;
 use super::replica_access::Api;
-use crate::platform::sockets::{AcceptErrorLogger, ConnectionLimitLogger};
-use crate::replica::Replica;
 
 /// How long a new client may take for its first bytes near the limit of connections.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use hyper::Uri;
 use quorate_io::clock::{Clock, Moment};
+use quorate_io::sockets::AddressInUse;
 use quorate_io::tls::{Tls, split_url};
 use quorate_types::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use super::{SimulationRun, with_run};
-use crate::platform::sockets::AddressInUse;
 
 /// The maximum number of bytes in flight in one direction of a connection.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 10;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::State;
-use quorate_engine::platform::sockets;
 use quorate_engine::raft::{RaftOptions, StartError, start};
 use quorate_engine::replica::Replica;
+use quorate_io::sockets;
 use tempfile::tempdir;
 
 use crate::raft::support::*;

@@ -11,13 +11,13 @@ use quorate_engine::api_error::{ApiError, GrpcCode};
 use quorate_engine::apply::{Operation, OperationResponse, State};
 use quorate_engine::log::MemberIds;
 use quorate_engine::mvcc::{RecordList, RecordRef};
-use quorate_engine::platform::sockets;
 use quorate_engine::raft::{
     ChangeListener, FoundingMember, RaftConfig, RaftExit, RaftNode, RaftOptions, StartError, start,
 };
 use quorate_engine::replica::{RaftStatus, Replica};
 use quorate_io::clock::{Clock, Moment};
 use quorate_io::proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_io::sockets;
 use quorate_testkit::ports;
 use quorate_types::{ClusterId, Incarnation, MemberId, founding_cluster_id, founding_member_id};
 use tokio::net::TcpSocket;

@@ -5,10 +5,11 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_io::clock::{Clock, Moment};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::net::TcpSocket;
+
+use crate::clock::{Clock, Moment};
 
 /// The maximum number of connections that wait to be accepted. The operating system may apply a
 /// lower limit.
