@@ -14,7 +14,6 @@ pub mod cli;
 mod external;
 pub mod hosts;
 pub mod local;
-mod metrics_page;
 pub mod operator;
 mod top;
 

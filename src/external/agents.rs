@@ -20,6 +20,7 @@ use quorate_node::home::NodeHome;
 use quorate_node::state_page::{build_response, listen, serve_pages_with_keep_alive};
 use quorate_node::wal;
 use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::metrics_page::{METRICS_PATH, metrics_response};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -27,7 +28,6 @@ use super::endpoints::{key_pair, load_tls};
 use crate::hosts::AGENT_PORT;
 use crate::local::BadInput;
 use crate::local::network::{host_of, is_local};
-use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// The number is that of the page's format.
 const PAGE_PATH: &str = "/care/1";

@@ -15,6 +15,7 @@ use quorate_io::tls::managed::Bundles;
 use quorate_node::state_page::{build_response, listen, serve_pages_with_keep_alive};
 use quorate_plan::authority::Authority;
 use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::metrics_page::{METRICS_PATH, metrics_response};
 use tokio::task::JoinHandle;
 
 use super::HostObserver;
@@ -23,7 +24,6 @@ use super::page::{AGENT_PORT, FOUNDED_QUERY, HostPage, PAGE_PATH};
 use super::recovery::logs::{LOGS_PATH, read_own_logs};
 use crate::local::home::ClusterHome;
 use crate::local::step_log::StepLog;
-use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// The HTTP path under which an agent serves its past steps.
 pub(super) const STEPS_PATH: &str = "/steps";

@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use quorate_io::clock::Clock;
 use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::metrics_page::{METRICS_PATH, metrics_response};
 use tokio::net::TcpListener;
 
 use super::lease_health::LeaseHealth;
-use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// Serves the pages until it is dropped.
 pub(super) async fn serve_pages(listener: TcpListener, metrics: Arc<Metrics>, lease: LeaseHealth) {

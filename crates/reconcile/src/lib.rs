@@ -14,6 +14,7 @@ mod hash_pause;
 pub mod history;
 pub mod membership;
 pub mod metrics;
+pub mod metrics_page;
 mod proof;
 pub mod record_times;
 pub mod rollout;

@@ -14,13 +14,13 @@ use quorate_node::state_page::{build_response, listen, serve_pages};
 use quorate_plan::Step;
 use quorate_plan::report::ProblemKind;
 use quorate_reconcile::metrics::{Metrics, PlatformFacts};
+use quorate_reconcile::metrics_page::{METRICS_PATH, metrics_response};
 use quorate_reconcile::{Turn, Work};
 
 use super::STATE_FILES;
 use crate::local::home::{ClusterHome, UpInvocation, UpState};
 use crate::local::step_log::StepLog;
 use crate::local::{BadInput, LocalExecutor, RunError};
-use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// How often a turn is noted in the home.
 const MARK_INTERVAL_MS: u64 = 3_000;
