@@ -1,8 +1,7 @@
 //! Quorate bootstraps, repairs and upgrades etcd clusters.
 //!
-//! This crate has the commands ([`cli`]), the bootstrapper ([`local`] and [`hosts`]) and the
-//! [`operator`]. It exists for the `quorate` binary and its tests, and its names may change in
-//! every release.
+//! This crate has the commands ([`cli`]) and the bootstrapper ([`local`] and [`hosts`]). It exists
+//! for the `quorate` binary and its tests, and its names may change in every release.
 //!
 //! Read these first: [`cluster`] describes clusters, [`plan`] decides the next step, and [`render`]
 //! writes a node's configuration. They do no I/O.
@@ -14,7 +13,6 @@ pub mod cli;
 mod external;
 pub mod hosts;
 pub mod local;
-pub mod operator;
 mod top;
 
 pub use quorate_backup as backup;
@@ -25,6 +23,7 @@ pub use quorate_engine as engine;
 pub use quorate_io::{clock, proto, tls};
 pub use quorate_node as node;
 pub use quorate_node::wal;
+pub use quorate_operator as operator;
 pub use quorate_plan as plan;
 
 /// The turn of a reconciler, and its executors.
@@ -32,6 +31,5 @@ pub mod execute {
     pub use quorate_plan::recovery;
     pub use quorate_reconcile::{Executor, Outcome, Turn, backup, take_turn};
 
-    pub use crate::operator::pods;
     pub use crate::{hosts, local};
 }

@@ -7,13 +7,13 @@ use quorate_io::tls::managed::{
     Authority, BundleName, Bundles, CertificateError, KEY_FILE, Purpose,
 };
 use quorate_node::home::create_dirs;
+use quorate_operator::pods::ROTATE_CA_ANNOTATION;
 use quorate_reconcile::certificates::unix_time;
 
 use super::{BadInput, Cluster, Result, Unsupported, bail, refuse, tell};
 use crate::local::last_spec;
 use crate::local::secret_file::hide_from_git;
 use crate::local::tls_files::{etcdctl_variables, write_bundle};
-use crate::operator::pods::ROTATE_CA_ANNOTATION;
 
 impl Cluster {
     /// Writes a client certificate into a directory, and returns etcdctl's variables for it. No file is replaced.

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use quorate_backup::Endpoints;
+use quorate_operator::pods::BACKUP_CONTAINER;
 
 use super::{Cluster, Home, Intent, Resource, Result, Unsupported, bail, refuse};
 use crate::external;
 use crate::local::home::ClusterHome;
 use crate::local::last_spec;
-use crate::operator::objects::backup_pods::BACKUP_CONTAINER;
 
 /// This binary. Unlike its path, this still works after an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";

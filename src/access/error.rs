@@ -52,7 +52,7 @@ pass_on!(
     LocalError,
     crate::hosts::HostError,
     crate::local::home::ClusterHomeError,
-    crate::operator::cluster_client::ClusterClientError,
+    quorate_operator::cluster_client::ClusterClientError,
     quorate_backup::BackupError,
     quorate_cluster::spec::SpecError,
     quorate_io::tls::managed::CertificateError,

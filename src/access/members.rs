@@ -7,12 +7,12 @@ use quorate_client::Client;
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_cluster::{ClusterId, with_causes};
 use quorate_io::tls::Tls;
+use quorate_operator::pods::client_ports;
 use tokio::process::Child;
 
 use super::external::ExternalSource;
 use super::observer::Observer;
 use super::{Cluster, Endpoints, Home, Intent, Resource, Result, bail};
-use crate::operator::pods::client_ports;
 
 /// The members of a cluster, which may or may not answer.
 pub(crate) struct Members {

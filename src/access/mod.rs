@@ -59,8 +59,8 @@ use crate::hosts::is_host_home;
 pub(crate) use crate::local::home::UpState;
 use crate::local::home::{ClusterHome, RecordFile};
 pub(crate) use crate::local::{BadInput, LastStatus};
-pub(crate) use crate::operator::kubeconfig::KubeOptions;
-pub(crate) use crate::operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
+pub(crate) use quorate_operator::kubeconfig::KubeOptions;
+pub(crate) use quorate_operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
 
 /// A cluster that a command has found.
 pub(crate) enum Cluster {

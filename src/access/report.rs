@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_io::clock::Clock;
+use quorate_operator::resource::ClusterObject;
+use quorate_operator::status::{Sighting, Verdict};
 use quorate_plan::report::{Facts, Reconciler};
 
 use super::external::ExternalSource;
@@ -12,8 +14,6 @@ use super::{Cluster, Kubernetes, Resource, Result};
 use crate::local::home::{ClusterHome, UpState};
 use crate::local::member_user::find_user_of_process;
 use crate::local::process_discovery::discover_processes_in;
-use crate::operator::resource::ClusterObject;
-use crate::operator::status::{Sighting, Verdict};
 
 /// The state of a cluster. It has two forms, because scripts rely on the JSON of each.
 pub(crate) enum Report {

@@ -1,6 +1,6 @@
 //! The command `quorate crd`, which prints the `CustomResourceDefinition` of `EtcdCluster`.
 
-use crate::operator::crd::crd_yaml;
+use quorate_operator::crd::crd_yaml;
 
 /// Print the CustomResourceDefinition of EtcdCluster, for a Kubernetes cluster
 #[derive(clap::Args)]

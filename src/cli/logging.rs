@@ -44,7 +44,7 @@ const LIBRARY_LEVELS: &str = "\
 const MODULE_TARGETS: &[(&str, &str)] = &[
     ("quorate::execute::hosts", "quorate::hosts"),
     ("quorate::execute::local", "quorate::local"),
-    ("quorate::execute::pods", "quorate::operator"),
+    ("quorate::execute::pods", "quorate_operator"),
     ("quorate::execute", "quorate_reconcile"),
     ("quorate::tls", "quorate_io::tls"),
     ("quorate::wal", "quorate_node::wal"),
@@ -53,6 +53,7 @@ const MODULE_TARGETS: &[(&str, &str)] = &[
     ("quorate::engine::platform::sockets", "quorate_io::sockets"),
     ("quorate::engine", "quorate_engine"),
     ("quorate::node", "quorate_node"),
+    ("quorate::operator", "quorate_operator"),
 ];
 
 /// Lets a filter name a crate as a module, such as `quorate::engine::raft=debug`.
@@ -258,7 +259,8 @@ mod tests {
             ("debug,quorate::node=off", "quorate_node::run", false),
             ("quorate::tls", "quorate_io::tls::context", true),
             (nested, "quorate::hosts::agent", true),
-            (nested, "quorate::operator::pods::turn", false),
+            (nested, "quorate_operator::pods::turn", false),
+            ("info,quorate::operator::controller=debug", "quorate_operator::controller", true),
         ] {
             let targets: Targets = with_crate_targets(filter).parse().unwrap();
             assert_eq!(targets.would_enable(target, &Level::DEBUG), is_logged, "{filter} {target}");

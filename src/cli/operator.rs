@@ -1,16 +1,16 @@
 //! The command `quorate operator`, which reads the options and runs the Kubernetes operator in
-//! `src/operator/` until a signal stops it.
+//! `crates/operator/` until a signal stops it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_cluster::spec::is_dns_subdomain;
 use quorate_io::StopSignals;
 use quorate_node::embedded::LogSettings;
+use quorate_operator::{LeaseRef, Options, run as run_operator};
 use tokio::sync::watch;
 
 use super::logging;
 use super::prelude::*;
-use crate::operator::{LeaseRef, Options, run as run_operator};
 
 /// Run the Kubernetes operator, which manages EtcdCluster resources
 ///

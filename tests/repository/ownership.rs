@@ -10,7 +10,7 @@ fn only_one_file_writes_the_objects_of_a_cluster() {
     let expected = ["cluster_client.rs", "leader_election.rs", "write/api.rs"];
     let (mut writers, mut folders) = (Vec::new(), vec![String::new()]);
     while let Some(folder) = folders.pop() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/operator").join(&folder);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/operator/src").join(&folder);
         for entry in path.read_dir().expect("the folder") {
             let name = format!("{folder}{}", entry.expect("an entry").file_name().display());
             if Path::new(&name).extension().is_none() {
@@ -18,7 +18,7 @@ fn only_one_file_writes_the_objects_of_a_cluster() {
                 continue;
             }
             // Each call that writes takes one of these.
-            let text = read(&format!("src/operator/{name}"));
+            let text = read(&format!("crates/operator/src/{name}"));
             let params = ["PostParams::", "PatchParams::", "DeleteParams::", "EvictParams::"];
             let calls: usize = params.iter().map(|it| text.matches(it).count()).sum();
             assert!(calls <= 1 || name == "write/api.rs", "{name} has {calls} writes");
@@ -26,5 +26,5 @@ fn only_one_file_writes_the_objects_of_a_cluster() {
         }
     }
     writers.sort();
-    assert_eq!(writers, expected, "write through src/operator/write/api.rs");
+    assert_eq!(writers, expected, "write through crates/operator/src/write/api.rs");
 }

@@ -40,8 +40,8 @@ use quorate_io::tls::{Listener, PLAIN_TEXT_REFUSAL, Tls};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::{listen_urls, notify, state_page};
 use super::waiting::WaitReminder;
+use super::{listen_urls, notify, state_page};
 
 /// The HTTP path at which a node that waits at the barrier answers on its peer port.
 const FOUNDING_PATH: &str = "/quorate/founding";

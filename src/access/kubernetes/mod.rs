@@ -3,14 +3,14 @@
 mod kubectl;
 
 use futures_util::{Stream, TryStreamExt};
+use quorate_operator::cluster_client::ClusterClient;
+use quorate_operator::kubeconfig::KubeOptions;
+use quorate_operator::resource::ClusterObject;
+use quorate_operator::status::{ClusterStatus, MemberStatus};
 
 pub(super) use self::kubectl::Kubectl;
 use super::replacement::unknown_node;
 use super::{Cluster, Result, bail, refuse, tell};
-use crate::operator::cluster_client::ClusterClient;
-use crate::operator::kubeconfig::KubeOptions;
-use crate::operator::resource::ClusterObject;
-use crate::operator::status::{ClusterStatus, MemberStatus};
 
 /// One namespace of a Kubernetes.
 #[derive(Clone)]

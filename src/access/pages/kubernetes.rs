@@ -11,14 +11,14 @@ use quorate_client::peer::http_get;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{NodeReport, Timestamp, with_causes};
 use quorate_io::clock::{Clock, Moment};
+use quorate_operator::cluster_client::{ClusterClient, ClusterClientError};
+use quorate_operator::pods::{STATE_PORT, client_ports, metrics_port};
+use quorate_operator::resource::ClusterObject;
 
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
 use crate::access::{Kubernetes, ResourceReport, Result, causing, refuse};
 use crate::local::step_log::PastStep;
-use crate::operator::cluster_client::{ClusterClient, ClusterClientError};
-use crate::operator::objects::naming::{STATE_PORT, client_ports, metrics_port};
-use crate::operator::resource::ClusterObject;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a list of Events is used again while the status is the same. The API server has no cache for them.

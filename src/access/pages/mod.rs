@@ -83,8 +83,8 @@ impl Pages {
 /// What the browser gets of a cluster in Kubernetes, without its Events and metrics.
 #[cfg(test)]
 pub(crate) fn page_json(
-    object: &crate::operator::resource::ClusterObject,
-    sighting: &crate::operator::status::Sighting<'_>,
+    object: &quorate_operator::resource::ClusterObject,
+    sighting: &quorate_operator::status::Sighting<'_>,
 ) -> serde_json::Value {
     serde_json::json!(kubernetes::describe(super::ResourceReport::new(object.clone(), sighting)))
 }

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_cluster::{ClusterId, FoundingId};
+use quorate_operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 use serde_json::json;
 
 use super::ways::describe_ways;
@@ -13,7 +14,6 @@ use super::{
     wait_for_new_cluster,
 };
 use crate::access::{BadInput, Resource, Result, bail, current_activity, refuse, tell};
-use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 
 /// The report of a salvage in a container's log is whole if it has this beginning and this last line.
 pub(crate) const REPORT_START: &str = "Salvaged ";

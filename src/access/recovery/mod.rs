@@ -14,6 +14,7 @@ use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{ClusterId, FoundingId, NodeName};
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
+use quorate_operator::pods::RecoveryAnnotation;
 use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
 use serde::Serialize;
 
@@ -24,7 +25,6 @@ use super::{Cluster, Home, Resource, Result, Unsupported, bail, causing, refuse,
 use crate::hosts::RecoveryRequest;
 use crate::local::SALVAGE_REPORT_FILE;
 use crate::local::home::ClusterHome;
-use crate::operator::pods::RecoveryAnnotation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a person learns what is still waited for.

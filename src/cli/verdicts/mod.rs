@@ -8,6 +8,8 @@ mod processes;
 
 use std::fmt::Write as _;
 
+use quorate_operator::paper::{NOW, Paper};
+use quorate_operator::status::{ClusterStatus, Sighting, Verdict};
 use quorate_plan::next_step;
 use quorate_plan::report::{Facts, ProblemView, Report};
 use quorate_reconcile::metrics::{Metrics, PlatformFacts};
@@ -16,8 +18,6 @@ use serde_json::{Value, json};
 
 use super::{kubectl_status, status, view};
 use crate::access::pages;
-use crate::operator::paper::{NOW, Paper};
-use crate::operator::status::{ClusterStatus, Sighting, Verdict};
 
 struct Row {
     situation: &'static str,
@@ -89,8 +89,9 @@ fn of_pods_then(mut paper: Paper, is_operator_ready: bool, then: fn(&mut Paper))
     assert_eq!(*paper.status(), written, "the next turn writes nothing");
     let metrics = describe_metrics(&paper, report);
     then(&mut paper);
-    let (pods, object, status) =
-        (paper.member_pods(), &paper.cluster.object, paper.cluster.status());
+    let pods = paper.member_pods();
+    let object = paper.object();
+    let status = object.status.as_ref().unwrap();
     let sighting = Sighting {
         is_operator_ready: Some(is_operator_ready),
         pods: Some(&pods),

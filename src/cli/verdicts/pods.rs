@@ -7,16 +7,13 @@ use quorate_cluster::{
     CallRefusal, Exit, ExitKind, Fault, Health, MemberId, NodePhase, Process, ReadResult,
     RefusalKind,
 };
+use quorate_operator::paper::{NOW, Paper, ago};
+use quorate_operator::status::to_kubernetes_time;
 use quorate_plan::report::kubernetes::{BudgetConflict, UnstartedPod};
 use quorate_reconcile::Work;
-use quorate_reconcile::backup::BackupReport;
 use serde_json::json;
 
 use super::{Row, of_pods, of_pods_then};
-use crate::operator::paper::{NOW, Paper, ago, node};
-use crate::operator::pods::PodsError;
-use crate::operator::status::availability::Availability;
-use crate::operator::status::to_kubernetes_time;
 
 pub(super) const ROWS: &[Row] = &[
     Row {
@@ -35,7 +32,7 @@ pub(super) const ROWS: &[Row] = &[
         observe: || {
             let (mut paper, answer) = (Paper::new(3), "no connection".to_owned());
             paper.seen.members = ReadResult::Refused(CallRefusal { kind: RefusalKind::Unreachable, answer });
-            paper.memory.times.availability = Availability::SilentSince(ago(600));
+            paper.hear_no_quorum_for(600);
             for id in 1..=3 {
                 (paper.node(id).health, paper.node(id).unreachable_since) = (Health::Silent, Some(ago(600)));
             }
@@ -58,9 +55,9 @@ pub(super) const ROWS: &[Row] = &[
         observe: || {
             let mut paper = Paper::new(3);
             (paper.node(1).process, paper.node(1).health) = (Process::Preparing, Health::NotAsked);
-paper.node(1).process_since = NOW;
+            paper.node(1).process_since = NOW;
             let pod = UnstartedPod { pod: "c-1-pod".to_owned(), claim: Some("data-c-1".to_owned()) };
-            paper.memory.problems.unstarted_pods.insert(node(1), pod);
+            paper.leave_unstarted(1, pod);
             of_pods(paper)
         },
         shows: "
@@ -93,7 +90,7 @@ paper.node(1).process_since = NOW;
         observe: || {
             let mut paper = with_refused_service();
             paper.report();
-            paper.memory.problems.refused_client_service = None;
+            paper.set_client_service_refusal(None);
             of_pods(paper)
         },
         shows: "
@@ -217,11 +214,10 @@ paper.node(1).process_since = NOW;
         situation: "calls fail while a second budget selects the members",
         observe: || {
             let (mut paper, budgets) = (Paper::new(3), vec!["c".to_owned(), "team".to_owned()]);
-            let problems = &mut paper.memory.problems;
-            problems.budget_conflict = Some(BudgetConflict { pod: "c-1-pod".to_owned(), budgets });
+            paper.set_budget_conflict(BudgetConflict { pod: "c-1-pod".to_owned(), budgets });
             for _ in 0..5 {
-paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(getrandom::Error::UNSUPPORTED)));
-}
+                paper.fail(Work::PRUNING);
+            }
             of_pods(paper)
         },
         shows: "
@@ -301,8 +297,7 @@ paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(g
             (paper.node(2).unhealthy_since, paper.node(3).unhealthy_since) =
                 (Some(ago(90)), Some(ago(90)));
             paper.lose_quorum(90);
-            let report = BackupReport::new(BackupStatus::default());
-            paper.memory.backup.report.insert(report).status = failing_backups();
+            paper.set_backup_status(failing_backups());
             of_pods(paper)
         },
         shows: "
@@ -340,7 +335,7 @@ paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(g
         situation: "the same, because the namespace is being deleted",
         observe: || {
             let mut paper = without_two_claims();
-            paper.memory.problems.is_namespace_deleted = true;
+            paper.delete_namespace();
             of_pods(paper)
         },
         shows: "
@@ -355,8 +350,8 @@ paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(g
         situation: "the cluster is hibernated, and its backup job with it",
         observe: || {
             let mut paper = Paper::new(3);
-            paper.cluster.object.spec.hibernated = Some(true);
-            (paper.status().hibernated, paper.status().backup) = (true, Some(failing_backups()));
+            paper.hibernate();
+            paper.status().backup = Some(failing_backups());
             (1..=3).for_each(|id| paper.delete_pod(id));
             paper.lose_quorum(90);
             of_pods(paper)
@@ -373,7 +368,7 @@ paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(g
         situation: "a claim was deleted while the cluster went into hibernation",
         observe: || {
             let mut paper = Paper::new(3);
-            (paper.cluster.object.spec.hibernated, paper.status().hibernated) = (Some(true), true);
+            paper.hibernate();
             (1..=2).for_each(|id| paper.delete_pod(id));
             paper.delete_claim(3);
             paper.lose_quorum(90);
@@ -397,7 +392,7 @@ paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(g
             let creating = json!({"waiting": {"reason": "ContainerCreating"}});
             (1..=3).for_each(|id| paper.set_container(id, &creating));
             paper.lose_quorum(5);
-            paper.memory.times.availability = Availability::Waking;
+            paper.wake_up();
             of_pods(paper)
         },
         shows: "
@@ -454,7 +449,7 @@ const REFUSED_SPEC: &str = "
 fn with_refused_service() -> Paper {
     let mut paper = Paper::new(3);
     let refusal = SpecError::at("spec.clientService", "exceeded quota: lb", "change this field");
-    paper.memory.problems.refused_client_service = Some(refusal);
+    paper.set_client_service_refusal(Some(refusal));
     paper
 }
 

@@ -2,11 +2,11 @@
 
 use quorate_cluster::tls::{TlsFaultKind, TlsStatus};
 use quorate_cluster::{CallRefusal, Fault, ReadResult, RefusalKind};
+use quorate_operator::paper::{NOW, Paper, node};
 use quorate_plan::report::hosts::{Host, HostFault};
 use quorate_plan::report::{Facts, Home, Platform, ServiceStatus};
 
 use super::{Outputs, Row, of_processes};
-use crate::operator::paper::{NOW, Paper, node};
 
 pub(super) const ROWS: &[Row] = &[
     Row {

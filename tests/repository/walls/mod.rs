@@ -19,25 +19,21 @@ use source::{Named, Path as P};
 /// Modules, and those that they may not import.
 const APART: &[(&str, &[&str])] = &[
     ("quorate/access", &["quorate/cli"]),
-    ("quorate/local", &["quorate/cli", "quorate/access", "quorate/operator", "quorate/external"]),
-    ("quorate/hosts", &["quorate/cli", "quorate/access", "quorate/operator", "quorate/external"]),
-    (
-        "quorate/external",
-        &["quorate/cli", "quorate/access", "quorate/operator", "quorate/local/process"],
-    ),
-    ("quorate/operator", &["quorate/cli", "quorate/access", "quorate/local", "quorate/hosts"]),
-    ("quorate/operator/write", &["quorate/operator/pods"]),
-    ("quorate/operator/read", &["quorate/operator/pods", "quorate/operator/write"]),
-    ("quorate/operator/cluster", OPERATOR_EFFECTS),
-    ("quorate/operator/decide", OPERATOR_EFFECTS),
-    ("quorate/operator/objects", OPERATOR_EFFECTS),
-    ("quorate/operator/resource", OPERATOR_EFFECTS),
-    ("quorate/operator/status", OPERATOR_EFFECTS),
+    ("quorate/local", &["quorate/cli", "quorate/access", "operator", "quorate/external"]),
+    ("quorate/hosts", &["quorate/cli", "quorate/access", "operator", "quorate/external"]),
+    ("quorate/external", &["quorate/cli", "quorate/access", "operator", "quorate/local/process"]),
+    ("operator/write", &["operator/pods"]),
+    ("operator/read", &["operator/pods", "operator/write"]),
+    ("operator/cluster", OPERATOR_EFFECTS),
+    ("operator/decide", OPERATOR_EFFECTS),
+    ("operator/objects", OPERATOR_EFFECTS),
+    ("operator/resource", OPERATOR_EFFECTS),
+    ("operator/status", OPERATOR_EFFECTS),
 ];
 
 /// What commands reach only through `quorate/access`, so that they work wherever a cluster runs.
 const PLATFORMS: &[&str] =
-    &["quorate/local", "quorate/hosts", "quorate/operator", "quorate/external", "quorate/execute"];
+    &["quorate/local", "quorate/hosts", "operator", "quorate/external", "quorate/execute"];
 
 /// The modules of `quorate/cli` that may import a platform all the same.
 const BESIDE_A_PLATFORM: &[&str] = &[
@@ -65,10 +61,10 @@ const BESIDE_A_PLATFORM: &[&str] = &[
 /// What the pure parts of the operator may not import. They may take the facts that `read` yields.
 const OPERATOR_EFFECTS: &[&str] = &[
     "io/clock",
-    "quorate/operator/pods",
-    "quorate/operator/read/Reader",
-    "quorate/operator/read/random",
-    "quorate/operator/write",
+    "operator/pods",
+    "operator/read/Reader",
+    "operator/read/random",
+    "operator/write",
 ];
 
 /// Folders in which no module may import another one.
@@ -79,8 +75,8 @@ const CRATES: &[(&str, &[&str])] = &[
     ("anyhow", &["quorate/cli"]),
     ("clap", &["quorate/cli"]),
     ("clap_complete", &["quorate/cli"]),
-    ("k8s_openapi", &["quorate/operator", "quorate/cli/crd"]),
-    ("kube", &["quorate/operator", "quorate/cli/crd"]),
+    ("k8s_openapi", &["operator"]),
+    ("kube", &["operator"]),
     ("object_store", &["backup/store"]),
     ("openraft", &["engine/raft"]),
     ("openraft_rt_tokio", &["engine/raft"]),
@@ -124,13 +120,13 @@ const PURE: &[&str] = &["types", "cluster", "plan", "engine/apply", "engine/mvcc
 
 /// The same, of which some arguments are Kubernetes objects.
 const PURE_ON_OBJECTS: &[&str] = &[
-    "quorate/operator/cluster",
-    "quorate/operator/controller/schedule",
-    "quorate/operator/decide",
-    "quorate/operator/objects",
-    "quorate/operator/read/interpret",
-    "quorate/operator/resource",
-    "quorate/operator/status",
+    "operator/cluster",
+    "operator/controller/schedule",
+    "operator/decide",
+    "operator/objects",
+    "operator/read/interpret",
+    "operator/resource",
+    "operator/status",
 ];
 
 /// The types of those objects, without a way to the API server.
@@ -233,8 +229,8 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
     // A command does not know where its cluster runs, and the way to it prints nothing.
     (
         "quorate/cli/top/mod.rs",
-        "use crate::operator::x;",
-        &["1: a command reaches `quorate/operator` only through `quorate/access`"],
+        "use quorate_operator::x;",
+        &["1: a command reaches `operator` only through `quorate/access`"],
     ),
     (
         "quorate/cli/upgrade.rs",
@@ -275,26 +271,22 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
         &["1: is pure and names `std::collections::HashMap`", "1: is pure and names `tracing`"],
     ),
     // The operator reads, decides and writes in separate places.
+    ("operator/decide/x.rs", "use kube::{Api, ResourceExt};", &["1: is pure and names `kube`"]),
+    ("operator/status/x.rs", "async fn f() {}", &["1: is pure and names `async`"]),
     (
-        "quorate/operator/decide/x.rs",
-        "use kube::{Api, ResourceExt};",
-        &["1: is pure and names `kube`"],
-    ),
-    ("quorate/operator/status/x.rs", "async fn f() {}", &["1: is pure and names `async`"]),
-    (
-        "quorate/operator/objects/x.rs",
+        "operator/objects/x.rs",
         "use quorate_io::clock::Clock;",
-        &["1: `quorate/operator/objects` may not import `io/clock`"],
+        &["1: `operator/objects` may not import `io/clock`"],
     ),
     (
-        "quorate/operator/decide/x.rs",
-        "use crate::operator::read::{Reader, interpret};",
-        &["1: `quorate/operator/decide` may not import `quorate/operator/read/Reader`"],
+        "operator/decide/x.rs",
+        "use crate::read::{Reader, interpret};",
+        &["1: `operator/decide` may not import `operator/read/Reader`"],
     ),
     (
-        "quorate/operator/read/x.rs",
-        "use crate::operator::write::Writer;",
-        &["1: `quorate/operator/read` may not import `quorate/operator/write`"],
+        "operator/read/x.rs",
+        "use crate::write::Writer;",
+        &["1: `operator/read` may not import `operator/write`"],
     ),
     // What has to stay narrow.
     (
@@ -357,9 +349,9 @@ const FINE: &[(&str, &str)] = &[
     ),
     ("plan/rules/join.rs", "use super::join::f; use crate::{RuleOutcome, retry::f};"),
     ("plan/mod.rs", "use rules::{join, repair}; use self::rules::update::f;"),
-    ("quorate/operator/write/api.rs", "use kube::Api; use crate::plan::Step;"),
-    ("quorate/operator/decide/x.rs", "use k8s_openapi::api::Pod; use kube::ResourceExt;"),
-    ("quorate/operator/crd.rs", "use k8s_openapi::x; async fn f() { println!() }"),
+    ("operator/write/api.rs", "use kube::Api; use quorate_plan::Step;"),
+    ("operator/decide/x.rs", "use k8s_openapi::api::Pod; use kube::ResourceExt;"),
+    ("operator/crd.rs", "use k8s_openapi::x; async fn f() { println!() }"),
     ("quorate/local/run/machine.rs", "use quorate_reconcile::take_turn;"),
     ("io/clock.rs", "use crate::cluster::Timestamp; fn f() { SystemTime::now(); }"),
 ];

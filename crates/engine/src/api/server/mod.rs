@@ -13,9 +13,9 @@ pub(super) mod listener;
 pub(super) mod stalled;
 mod stream_scheduler;
 
-use std::io;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +36,6 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
-use crate::replica::Replica;
 use self::gate::{Pass, identify};
 use self::http_limits::{http1_builder, http2_builder};
 use self::listener::{ClientListener, ClientSocket};
@@ -48,6 +47,7 @@ use super::dispatch::{Dispatcher, ResponseFuture, WatchHandler};
 use super::fairness::charged_body::ChargedBody;
 use super::options::ApiOptions;
 use super::replica_access::Api;
+use crate::replica::Replica;
 
 /// How long a new client may take for its first bytes near the limit of connections.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);

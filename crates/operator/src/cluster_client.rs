@@ -1,0 +1,403 @@
+//! Access to `EtcdCluster` resources for `quorate kubectl`: shows clusters and the logs of members,
+//! and writes requests for the operator. It changes no member or pod itself.
+
+use std::path::PathBuf;
+
+use futures_util::{AsyncBufReadExt, Stream, StreamExt};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Event, Namespace, Pod, Secret};
+use kube::api::{ListParams, LogParams, Patch, PatchParams};
+use kube::client::AuthError;
+use kube::{Api, Client};
+use quorate_cluster::Timestamp;
+use quorate_cluster::time::format_time;
+use quorate_io::clock::Clock;
+use quorate_io::tls::Tls;
+use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
+use quorate_plan::report::ProblemKind;
+use serde_json::{Value, json};
+
+use crate::kubeconfig::KubeOptions;
+use crate::pods::{
+    MEMBER_CONTAINER, REPLACE_ANNOTATION, RESTORE_CONTAINER, bundle_of, secret_name,
+    shared_server_name,
+};
+use crate::resource::ClusterObject;
+use crate::status::ClusterStatus;
+use crate::status::events::STATUS_WRITTEN;
+
+/// Selects the Deployments and the pods of operators.
+pub const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";
+
+/// Why a call to the API server failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterClientError {
+    /// No API server could be found: set KUBECONFIG.
+    #[error("cannot find a Kubernetes API server")]
+    NoKubernetes(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A kubeconfig is missing or invalid.
+    #[error("cannot use the kubeconfig {}", path.display())]
+    Kubeconfig {
+        /// The file.
+        path: PathBuf,
+        /// Why not.
+        source: Box<kube::config::KubeconfigError>,
+    },
+    /// No context is chosen, and this is no pod either.
+    #[error(
+        "cannot find a Kubernetes API server; set KUBECONFIG, or name a context with --context"
+    )]
+    NoContext,
+    /// The kubeconfig or the flags ask for something that cannot work. The text says what to do.
+    #[error("{0}")]
+    Unusable(&'static str),
+    /// The kubeconfig's credential helper has failed, as the text says.
+    #[error("the kubeconfig's credential helper {0}; see whether `kubectl get namespaces` works")]
+    Helper(String),
+    /// The kubeconfig lacks the context with this name.
+    #[error(
+        "the kubeconfig has no context {0}; `kubectl config get-contexts` lists those that it has"
+    )]
+    UnknownContext(String),
+    /// The API server refused a call.
+    #[error("cannot {action}: {message}")]
+    Refused {
+        /// The operation that failed.
+        action: String,
+        /// The HTTP status code.
+        code: u16,
+        /// The API server's reason.
+        message: String,
+    },
+    /// The API server did not answer.
+    #[error("cannot {action}")]
+    Api {
+        /// The operation that failed.
+        action: String,
+        /// Why not.
+        source: Box<kube::Error>,
+    },
+    /// The Secret of the user root is missing or damaged.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// The connection broke while a log was read.
+    #[error("the log broke off")]
+    Log(#[source] std::io::Error),
+}
+
+impl ClusterClientError {
+    /// Whether the user's credentials do not allow the call.
+    pub fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Refused { code: 403, .. })
+    }
+}
+
+/// What Kubernetes reports of a member's pod.
+#[derive(Debug)]
+pub struct MemberPod {
+    /// The pod's name.
+    pub name: Option<String>,
+    /// The Node that runs it; `None` until it is scheduled.
+    pub machine: Option<String>,
+    /// Whether its condition `Ready` is true.
+    pub is_ready: bool,
+}
+
+/// Reads the clusters of one namespace, each with its spec in force, and writes requests on them.
+#[derive(Clone)]
+pub struct ClusterClient {
+    kube: Client,
+    namespace: String,
+    context: Option<String>,
+}
+
+impl ClusterClient {
+    /// Finds the API server as kubectl does, and does not call it yet.
+    ///
+    /// # Errors
+    ///
+    /// The kubeconfig cannot be read, or leads to no API server.
+    pub async fn new(options: &KubeOptions) -> Result<Self, ClusterClientError> {
+        let (config, context) = options.load().await?;
+        let namespace = config.default_namespace.clone();
+        let kube = Client::try_from(config).map_err(|it| {
+            find_helper_failure(&it)
+                .unwrap_or_else(|| ClusterClientError::NoKubernetes(Box::new(it)))
+        })?;
+        Ok(ClusterClient { kube, namespace, context })
+    }
+
+    /// The context of the kubeconfig; `None` in a pod that has none.
+    pub fn context(&self) -> Option<&str> {
+        self.context.as_deref()
+    }
+
+    /// The namespace of the clusters.
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    fn clusters(&self) -> Api<ClusterObject> {
+        Api::namespaced(self.kube.clone(), &self.namespace)
+    }
+
+    /// All clusters of the namespace.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn list(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
+        let listed = self.clusters().list(&ListParams::default()).await;
+        let clusters = listed.map_err(api_error("list the clusters"))?;
+        Ok(clusters.into_iter().map(ClusterObject::with_spec_in_force).collect())
+    }
+
+    /// A client for another namespace.
+    #[must_use]
+    pub fn in_namespace(&self, namespace: &str) -> ClusterClient {
+        ClusterClient { namespace: namespace.to_owned(), ..self.clone() }
+    }
+
+    /// The clusters of all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn list_everywhere(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
+        let listed = Api::all(self.kube.clone()).list(&ListParams::default().match_any()).await;
+        let clusters = listed.map_err(api_error("list the clusters"))?;
+        Ok(clusters.into_iter().map(ClusterObject::with_spec_in_force).collect())
+    }
+
+    /// The names of all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn list_namespaces(&self) -> Result<Vec<String>, ClusterClientError> {
+        let listed =
+            Api::<Namespace>::all(self.kube.clone()).list_metadata(&ListParams::default()).await;
+        Ok(listed
+            .map_err(api_error("list the namespaces"))?
+            .into_iter()
+            .filter_map(|it| it.metadata.name)
+            .collect())
+    }
+
+    /// The Events of a cluster, each with its time, its text and whether it is a warning.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn list_events(
+        &self,
+        cluster: &ClusterObject,
+    ) -> Result<Vec<(Timestamp, String, bool)>, ClusterClientError> {
+        let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
+        let params = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
+        let listed =
+            Api::<Event>::namespaced(self.kube.clone(), &self.namespace).list(&params).await;
+        let describe = |it: Event| {
+            let time = it.series.and_then(|it| it.last_observed_time).or(it.event_time)?;
+            let is_warning = it.type_.as_deref() == Some("Warning");
+            Some((Timestamp(time.0.as_millisecond().try_into().ok()?), it.message?, is_warning))
+        };
+        Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
+    }
+
+    /// Why the operator cannot write the status of this version of a resource; `None` unless an Event says so.
+    pub async fn status_failure(&self, cluster: &ClusterObject) -> Option<String> {
+        let (uid, version) =
+            (cluster.metadata.uid.as_ref()?, cluster.metadata.resource_version.as_ref()?);
+        let params = ListParams::default()
+            .fields(&format!("involvedObject.uid={uid},involvedObject.resourceVersion={version}"));
+        let listed = Api::<Event>::namespaced(self.kube.clone(), &self.namespace)
+            .list(&params)
+            .await
+            .ok()?;
+        let failed = Some(ProblemKind::StatusNotWritten.reason());
+        let about_status = listed
+            .into_iter()
+            .filter(|it| [failed, Some(STATUS_WRITTEN)].contains(&it.reason.as_deref()));
+        let last = about_status.max_by_key(|it| it.event_time.as_ref().map(|it| it.0))?;
+        last.message.filter(|_| last.reason.as_deref() == failed)
+    }
+
+    /// The pods of a cluster's members; `None` if they cannot be read.
+    pub async fn member_pods(&self, status: &ClusterStatus) -> Option<Vec<MemberPod>> {
+        // An empty selector, that of a cluster which no operator has seen, would select all pods.
+        let selector = Some(&status.selector).filter(|it| !it.is_empty())?;
+        let pods = Api::<Pod>::namespaced(self.kube.clone(), &self.namespace);
+        let describe = |pod: Pod| {
+            let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+            MemberPod {
+                is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+                name: pod.metadata.name,
+                machine: pod.spec.and_then(|it| it.node_name),
+            }
+        };
+        let listed = pods.list(&ListParams::default().labels(selector)).await.ok()?;
+        Some(listed.into_iter().map(describe).collect())
+    }
+
+    /// Whether an operator is ready; `None` if the user can see none of their Deployments.
+    pub async fn is_operator_ready(&self) -> Option<bool> {
+        let params = ListParams::default().labels(OPERATOR_SELECTOR).match_any();
+        let listed = Api::<Deployment>::all(self.kube.clone()).list(&params).await.ok()?;
+        listed.into_iter().map(|it| it.status.and_then(|it| it.ready_replicas) > Some(0)).max()
+    }
+
+    /// One cluster; `None` if there is none with that name.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn get(&self, name: &str) -> Result<Option<ClusterObject>, ClusterClientError> {
+        let cluster = self.clusters().get_opt(name).await.map_err(api_error("read the cluster"))?;
+        Ok(cluster.map(ClusterObject::with_spec_in_force))
+    }
+
+    /// Asks the operator to replace the member of `node`.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn request_replacement(
+        &self,
+        cluster: &str,
+        node: &str,
+    ) -> Result<(), ClusterClientError> {
+        self.annotate(cluster, REPLACE_ANNOTATION, node).await
+    }
+
+    /// Reads a cluster's own CA with its key, and the CAs that its members trust.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn read_authority(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
+        self.read_bundles(cluster, vec![BundleName::Ca, BundleName::Root]).await
+    }
+
+    /// Reads the Secret with root's certificate.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn read_root_bundle(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
+        self.read_bundles(cluster, vec![BundleName::Root]).await
+    }
+
+    /// The certificate with which a cluster's members are called as root.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`], [`ClusterClientError::Certificate`].
+    pub async fn root_tls(&self, cluster: &str) -> Result<Tls, ClusterClientError> {
+        let bundles = self.read_root_bundle(cluster).await?;
+        Ok(bundles.connector(&Purpose::Root, Some(shared_server_name(cluster, &self.namespace)))?)
+    }
+
+    async fn read_bundles(
+        &self,
+        cluster: &str,
+        names: Vec<BundleName>,
+    ) -> Result<Bundles, ClusterClientError> {
+        let secrets: Api<Secret> = Api::namespaced(self.kube.clone(), &self.namespace);
+        let mut bundles = Bundles::default();
+        for name in names {
+            let secret = secrets.get_opt(&secret_name(cluster, &name)).await;
+            let secret = secret.map_err(api_error("read the cluster's Secrets"))?;
+            bundles.0.extend(secret.map(|it| (name, bundle_of(&it))));
+        }
+        Ok(bundles)
+    }
+
+    /// Writes a request for the operator as an annotation of the cluster.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn annotate(
+        &self,
+        cluster: &str,
+        key: &str,
+        value: &str,
+    ) -> Result<(), ClusterClientError> {
+        self.patch(cluster, json!({"metadata": {"annotations": {key: value}}})).await
+    }
+
+    /// Asks the operator for a rolling restart.
+    ///
+    /// # Errors
+    ///
+    /// The API server refuses, or does not answer.
+    pub async fn request_restart(&self, cluster: &str) -> Result<(), ClusterClientError> {
+        let now = format_time(Clock.now());
+        self.patch(cluster, json!({"spec": {"rollout": {"restartedAt": now}}})).await
+    }
+
+    async fn patch(&self, cluster: &str, request: Value) -> Result<(), ClusterClientError> {
+        let patched =
+            self.clusters().patch(cluster, &PatchParams::default(), &Patch::Merge(request)).await;
+        patched.map(drop).map_err(api_error("write the request on the cluster"))
+    }
+
+    /// The log of the container that has made the snapshot for a pod; `None` if it cannot be read.
+    pub async fn restore_log(&self, pod: &str) -> Option<String> {
+        let pods: Api<Pod> = Api::namespaced(self.kube.clone(), &self.namespace);
+        let container = Some(RESTORE_CONTAINER.to_owned());
+        pods.logs(pod, &LogParams { container, ..LogParams::default() }).await.ok()
+    }
+
+    /// The log of the member in a pod, line by line. `previous` selects the container that ran
+    /// before the last restart, and `tail` limits the number of lines.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`]. Each line may fail with [`ClusterClientError::Log`].
+    pub async fn pod_log(
+        &self,
+        pod: &str,
+        follow: bool,
+        previous: bool,
+        tail: Option<i64>,
+    ) -> Result<impl Stream<Item = Result<String, ClusterClientError>>, ClusterClientError> {
+        let pods: Api<Pod> = Api::namespaced(self.kube.clone(), &self.namespace);
+        let params = LogParams {
+            container: Some(MEMBER_CONTAINER.to_owned()),
+            follow,
+            previous,
+            tail_lines: tail,
+            ..LogParams::default()
+        };
+        let stream = pods.log_stream(pod, &params).await;
+        let stream = stream.map_err(api_error("read the pod's log"))?;
+        Ok(stream.lines().map(|line| line.map_err(ClusterClientError::Log)))
+    }
+}
+
+fn api_error(action: &str) -> impl FnOnce(kube::Error) -> ClusterClientError {
+    let action = action.to_owned();
+    move |source| match source {
+        kube::Error::Api(it) => {
+            ClusterClientError::Refused { action, code: it.code, message: it.message }
+        }
+        source => find_helper_failure(&source)
+            .unwrap_or_else(|| ClusterClientError::Api { action, source: Box::new(source) }),
+    }
+}
+
+/// kube's own text has the helper's variables and its output, in which there are often keys.
+fn find_helper_failure(error: &kube::Error) -> Option<ClusterClientError> {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
+    let what = match causes.find_map(|it| it.downcast_ref())? {
+        AuthError::AuthExecRun { out, .. } => {
+            format!("has failed ({}): {}", out.status, String::from_utf8_lossy(&out.stderr).trim())
+        }
+        AuthError::AuthExecStart(error) => format!("cannot be started ({error})"),
+        AuthError::AuthExecParse(_) => "prints no credential".to_owned(),
+        _ => return None,
+    };
+    Some(ClusterClientError::Helper(what))
+}

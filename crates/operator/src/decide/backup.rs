@@ -1,0 +1,49 @@
+//! Whether a cluster needs a backup job, and in which pod.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use quorate_cluster::spec::BackupSpec;
+use quorate_cluster::tls::{TlsStatus, with_scheme};
+use quorate_reconcile::backup::BackupReport;
+
+use crate::cluster::Cluster;
+use crate::error::PodsError;
+use crate::memory::{BackupJob, Memory};
+use crate::objects::naming::{CLIENT_TLS_ANNOTATION, client_ports};
+use crate::read::raw_observation::{RawObservation, client_port};
+
+/// The spec and the state of the cluster's backups, if it has any.
+pub(crate) fn backups<'a>(
+    cluster: &'a Cluster,
+    backup: &'a BackupJob,
+) -> Option<(&'a BackupSpec, &'a BackupReport)> {
+    cluster.object.spec.backup.as_ref().zip(backup.report.as_ref())
+}
+
+/// Whether the job's pod has to be read, because the job does not answer.
+pub(crate) fn is_backup_job_missing(cluster: &Cluster, backup: &BackupJob) -> bool {
+    cluster.object.spec.backup.is_some() && (backup.address.is_none() || backup.is_silent)
+}
+
+/// The job runs only for a cluster that is founded.
+pub(crate) fn wanted_backup_pod(
+    cluster: &Cluster,
+    memory: &Memory,
+    raw: &RawObservation,
+) -> Result<Option<Pod>, PodsError> {
+    let (spec, status) = (&cluster.object.spec, cluster.status());
+    let is_founded = status.founding.as_ref().is_some_and(|it| it.cluster.is_some());
+    let Some(backup) = spec.backup.as_ref().filter(|_| is_founded && !memory.backup.is_suspended)
+    else {
+        return Ok(None);
+    };
+    let urls = status.places.values().filter(|it| it.started).map(|place| {
+        let pod = raw.pods.get(&place.pod);
+        let has_tls = pod.is_some_and(|it| it.annotations().contains_key(CLIENT_TLS_ANNOTATION));
+        let port = pod.and_then(client_port).or(client_ports(spec).first().map(|it| (*it).into()));
+        let host = cluster.names.host_name(&place.pod);
+        with_scheme(&format!("{host}:{}", port.unwrap_or_default()), has_tls)
+    });
+    let uses_tls = cluster.tls_status.as_ref().is_some_and(TlsStatus::uses_tls);
+    Ok(Some(cluster.builder().backup_pod(backup, uses_tls, &urls.collect::<Vec<_>>().join(","))?))
+}

@@ -1,0 +1,71 @@
+//! Chooses the places of new members. A place is the pod name and the volume of one member.
+
+use quorate_cluster::spec::Storage;
+
+use crate::cluster::Cluster;
+use crate::error::PodsError;
+use crate::objects::naming::new_place;
+use crate::read::interpret::is_termination_overdue;
+use crate::read::raw_observation::{RawObservation, is_member_removed, is_volume_unreachable};
+use crate::status::NodePlace;
+
+/// Chooses a place for each wanted node that has none, or whose member was removed and whose
+/// pod is gone or on a machine that does not answer. The place is not written into the status
+/// yet.
+pub(crate) fn choose_places(
+    cluster: &mut Cluster,
+    raw: &RawObservation,
+    random: impl Fn() -> Result<u64, PodsError>,
+) -> Result<(), PodsError> {
+    let keeps_data = matches!(cluster.object.spec.storage(), Storage::Volume(_));
+    for node in cluster.object.to_cluster_file().node_names() {
+        let Some(place) = cluster.status().places.get(&node).cloned() else {
+            if !cluster.draft_places.contains_key(&node) {
+                cluster
+                    .draft_places
+                    .insert(node.clone(), new_place(&node, random()?, None, keeps_data));
+            }
+            continue;
+        };
+        let was_founding_given_up =
+            cluster.is_founding_given_up() && !raw.pods.contains_key(&place.pod);
+        if was_founding_given_up {
+            if !cluster.draft_places.contains_key(&node) {
+                cluster
+                    .draft_places
+                    .insert(node.clone(), new_place(&node, random()?, None, keeps_data));
+            }
+            continue;
+        }
+        if !needs_new_place(cluster, &place, raw) {
+            cluster.draft_places.remove(&node);
+            continue;
+        }
+        if let Some(next) = place.successor.as_ref().filter(|it| it.is_placed(raw)) {
+            cluster.draft_places.insert(node, next.place());
+            continue;
+        }
+        // The volume is used again if it still exists and no other pod can write to it.
+        let is_gone = !raw.pods.contains_key(&place.pod);
+        let volume =
+            place.volume.clone().filter(|name| is_gone && raw.usable_claim(name).is_some());
+        let is_stale = |draft: &NodePlace| {
+            let reuses = draft.volume.as_ref().is_some_and(|v| *v != draft.pod);
+            reuses != volume.is_some()
+        };
+        if cluster.draft_places.get(&node).is_none_or(is_stale) {
+            cluster
+                .draft_places
+                .insert(node.clone(), new_place(&node, random()?, volume, keeps_data));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the node needs a new place, because this one's member was removed and nothing can
+/// run here any more.
+fn needs_new_place(cluster: &Cluster, place: &NodePlace, raw: &RawObservation) -> bool {
+    let is_gone =
+        || raw.pods.get(&place.pod).is_none_or(|pod| is_termination_overdue(pod, raw.now));
+    is_member_removed(cluster, place, raw) && (is_gone() || is_volume_unreachable(place, raw))
+}

@@ -1,0 +1,168 @@
+//! Checks a person's request to recover from a lost quorum (safety 40).
+
+use quorate_cluster::spec::SpecError;
+use quorate_plan::recovery::{LostCluster, RecoveryChoice, find_refusal};
+use serde::{Deserialize, Serialize};
+
+use super::TurnPlan;
+use crate::cluster::Cluster;
+use crate::memory::Outage;
+use crate::objects::naming::SET_ASIDE_AT_ANNOTATION;
+use crate::read::interpret::is_kept_by_recovery;
+use crate::read::raw_observation::RawObservation;
+use crate::status::{ClusterStatus, Recovery};
+
+/// On the `EtcdCluster` resource: a person's choice for a recovery, as JSON.
+pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
+
+/// The content of [`RECOVER_ANNOTATION`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryAnnotation {
+    /// What the person has decided.
+    #[serde(flatten)]
+    pub choice: RecoveryChoice,
+    /// Whether the person has said that no source or successor accepts writes (safety 52).
+    #[serde(default)]
+    pub is_only_writer: bool,
+}
+
+impl ClusterStatus {
+    /// Whether a recovery has ended the former cluster, and no quorum of the new one has answered.
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.is_some() && self.founding.as_ref().is_none_or(|it| it.cluster.is_none())
+    }
+
+    /// The cluster that a recovery would start from: the present one once its outage has lasted, or
+    /// the former one while the last recovery has not succeeded.
+    pub fn lost_cluster(&self) -> Option<LostCluster<'_>> {
+        let earlier_recoveries = self.recovery.as_ref().map_or(0, |it| it.number);
+        let lost = match self.recovery.as_ref().filter(|_| self.is_recovering()) {
+            Some(it) => LostCluster {
+                id: it.former_cluster,
+                nodes: &it.nodes,
+                timeline: it.timeline,
+                backup_index: it.backup_index,
+                earlier_recoveries,
+            },
+            None => LostCluster {
+                id: self.cluster_id?,
+                nodes: &self.remains,
+                timeline: self.backup.as_ref().and_then(|it| it.timeline),
+                backup_index: self.backup.as_ref().and_then(|it| it.log_index),
+                earlier_recoveries,
+            },
+        };
+        (!lost.nodes.is_empty()).then_some(lost)
+    }
+}
+
+/// The recovery that a request asks for; `None` if it has been carried out already.
+pub(crate) fn check_request(
+    cluster: &Cluster,
+    outage: &Outage,
+    plan: TurnPlan<'_>,
+    request: &str,
+) -> Result<Option<Recovery>, String> {
+    let command =
+        format!("kubectl quorate recover {} -n {}", cluster.names.cluster, cluster.names.namespace);
+    let RecoveryAnnotation { choice, is_only_writer } = serde_json::from_str(request)
+        .map_err(|it| format!("{RECOVER_ANNOTATION} cannot be read ({it}); use: {command}"))?;
+    let status = ClusterStatus { remains: outage.remains.clone(), ..cluster.status().clone() };
+    if status.recovery.as_ref().is_some_and(|it| it.former_founding == choice.founding) {
+        return Ok(None);
+    }
+    if status.founding.as_ref().is_none_or(|it| it.id != choice.founding) {
+        return Err(format!("the request is for another bootstrap; look again with: {command}"));
+    }
+    if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
+        return Err(refusal);
+    }
+    let is_standby =
+        cluster.object.spec.standby.is_some() || cluster.object.standby_record().is_some();
+    if (status.superseded == Some(true) || is_standby) && !is_only_writer {
+        return Err(format!("another cluster may accept these clients' writes; use: {command}"));
+    }
+    let too_early = || format!("the outage has just begun; look again with: {command}");
+    let lost = status.lost_cluster().ok_or_else(too_early)?;
+    Ok(Some(Recovery {
+        number: lost.earlier_recoveries + 1,
+        former_cluster: lost.id,
+        former_founding: choice.founding,
+        timeline: lost.timeline,
+        backup_index: lost.backup_index,
+        founded_with_tls: status.was_founded_with_tls(),
+        default_quota_bytes: status
+            .founding
+            .as_ref()
+            .and_then(|founding| founding.default_quota_bytes),
+        origin: choice.check(&cluster.object.spec, lost)?,
+        nodes: lost.nodes.to_vec(),
+    }))
+}
+
+/// Refuses to go on if what a founding from a snapshot was to start with is no longer known.
+pub(crate) fn check_unfinished_restore(
+    cluster: &Cluster,
+    raw: &RawObservation,
+) -> Result<(), SpecError> {
+    let status = cluster.status();
+    if status.is_recovering() || cluster.is_only_observed() {
+        return Ok(());
+    }
+    if let Some(founding) = &status.founding {
+        let is_open = founding.is_restore() && founding.cluster.is_none();
+        // A first node that answers has its data, and needs the snapshot no longer.
+        if is_open && cluster.object.spec.restore.is_none() && raw.members.known().is_none() {
+            let what = "this was removed before the cluster was bootstrapped from it";
+            let fix = "put it back; for an empty cluster, delete the EtcdCluster and its claims";
+            return Err(SpecError::at("spec.restore", what, fix));
+        }
+        return Ok(());
+    }
+    let kept = raw.claims.iter().filter(|(_, it)| is_kept_by_recovery(it));
+    let names: Vec<_> = kept.map(|(name, _)| name.as_str()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let what = format!("the volumes {} are left from an unfinished recovery", names.join(", "));
+    let fix = format!(
+        "to recover from them, remove their annotation {SET_ASIDE_AT_ANNOTATION}; to restore a \
+         backup, create a cluster of another name with spec.restore"
+    );
+    Err(SpecError::at("", what, fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::ClusterId;
+    use quorate_cluster::FoundingId;
+    use quorate_cluster::backup::BackupStatus;
+    use quorate_plan::recovery::NodeRemains;
+    use quorate_plan::recovery::SnapshotOrigin;
+
+    use super::*;
+
+    #[test]
+    fn a_second_attempt_knows_how_far_the_backups_of_the_former_cluster_reach() {
+        let recovery = Recovery {
+            number: 1,
+            former_cluster: ClusterId(7),
+            former_founding: FoundingId(1),
+            timeline: Some(2),
+            backup_index: Some(90),
+            founded_with_tls: Some(true),
+            default_quota_bytes: None,
+            nodes: vec![NodeRemains::only_in_pod("a".into())],
+            origin: SnapshotOrigin::Data {
+                location: "claim".to_owned(),
+                bump_revision: 1,
+                salvage: false,
+            },
+        };
+        let backup = Some(BackupStatus::default());
+        let status = ClusterStatus { recovery: Some(recovery), backup, ..ClusterStatus::default() };
+        let lost = status.lost_cluster().unwrap();
+        assert_eq!((lost.id, lost.timeline, lost.backup_index), (ClusterId(7), Some(2), Some(90)));
+    }
+}

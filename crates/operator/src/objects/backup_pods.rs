@@ -1,0 +1,339 @@
+//! The pod of the backup job, the one that reads the store before a bootstrap, and the init container
+//! that makes the snapshot for a restore. Only these have the store's credentials and keys. Pure: nothing is read or written here.
+
+use k8s_openapi::api::core::v1::Pod;
+use quorate_cluster::backup::job::ClusterName;
+use quorate_cluster::render::backup::{
+    CREDENTIALS_DIR, CommandLine, IDENTITY_DIR, RESTORE_STATUS_VARIABLE, STORE_CA_DIR,
+    STORE_VOLUME_DIR,
+};
+use quorate_cluster::render::caller::{Caller, Naming};
+use quorate_cluster::spec::{BackupSpec, Engine, IdentitySource, StoreSpec};
+use quorate_io::tls::managed::BundleName;
+use quorate_plan::recovery::SnapshotOrigin;
+use serde_json::{Value, json};
+
+use super::build::{BuildError, ObjectBuilder, hex_digest, to_object};
+use super::naming::{
+    BACKUP_LABEL, BOOTSTRAP_CHECK_LABEL, CLUSTER_LABEL, DIGEST_ANNOTATION, STATE_PORT, secret_name,
+};
+use super::template::{container_security_context, push};
+
+/// On the pod of the job: the client URLs of the members. The job reads them from a file, which
+/// the kubelet keeps up to date.
+pub(crate) const ENDPOINTS_ANNOTATION: &str = "quorate.dev/endpoints";
+/// The name of the container that runs the job.
+pub const BACKUP_CONTAINER: &str = "backup";
+/// The name of the init container that makes the snapshot.
+pub(crate) const RESTORE_CONTAINER: &str = "restore";
+
+const ENDPOINTS_DIR: &str = "/etc/quorate/cluster";
+const CERTIFICATE_DIR: &str = "/etc/quorate/root";
+const SCRATCH_DIR: &str = "/var/tmp/quorate";
+const FORMER_HOME: &str = "/var/lib/quorate-former";
+/// After how long the job leaves a machine that does not answer. Nothing is archived meanwhile, so
+/// Kubernetes' default of five minutes is too long.
+const LOST_MACHINE_SECONDS: u64 = 20;
+
+/// What a pod does with the store of `spec.backup`.
+#[derive(Clone, Copy)]
+enum StoreWork {
+    Job,
+    Check,
+}
+
+/// Volumes of a pod, and where one of its containers has them.
+#[derive(Default)]
+struct Mounts {
+    volumes: Vec<Value>,
+    mounts: Vec<Value>,
+}
+
+impl Mounts {
+    fn with_scratch() -> Mounts {
+        let mut mounts = Mounts::default();
+        mounts.add("scratch", SCRATCH_DIR, json!({"emptyDir": {}}));
+        mounts
+    }
+
+    fn add(&mut self, name: &str, dir: &str, mut volume: Value) {
+        volume["name"] = json!(name);
+        self.volumes.push(volume);
+        self.mounts.push(json!({"name": name, "mountPath": dir}));
+    }
+
+    fn add_claim(&mut self, name: &str, dir: &str, claim: &str) {
+        self.add(name, dir, json!({"persistentVolumeClaim": {"claimName": claim}}));
+    }
+
+    /// A missing Secret does not keep the pod from starting, so that the command can report it.
+    fn add_secret(&mut self, name: &str, dir: &str, secret: Option<&str>) {
+        if let Some(secret) = secret {
+            let secret = json!({"secretName": secret, "defaultMode": 0o440, "optional": true});
+            self.add(name, dir, json!({"secret": secret}));
+        }
+    }
+
+    fn add_store(&mut self, store: &StoreSpec, identity: IdentitySource<'_>) {
+        self.add_secret("identity", IDENTITY_DIR, identity.secret);
+        if let Some(claim) = &store.volume_claim {
+            self.add_claim("store", STORE_VOLUME_DIR, claim);
+        }
+        if let Some((_, _, it)) = store.bucket() {
+            self.add_secret("store-credentials", CREDENTIALS_DIR, it.credentials_secret.as_deref());
+            self.add_secret("store-ca", STORE_CA_DIR, it.ca_secret.as_deref());
+        }
+    }
+}
+
+fn service_account_of(store: &StoreSpec) -> Option<&String> {
+    store.bucket()?.2.service_account_name.as_ref()
+}
+
+/// Has the init container of a restore, if the pod spec has one, name fields in its messages and
+/// report its result. The digest leaves this out, so that a new operator does not restart a member in the midst of a restore.
+pub(super) fn with_restore_caller(mut spec: Value) -> Value {
+    let containers = spec.get_mut("initContainers").and_then(Value::as_array_mut);
+    for container in containers.into_iter().flatten().filter(|it| it["name"] == RESTORE_CONTAINER) {
+        let subcommand = container["args"][1].as_str().unwrap_or_default();
+        let (name, value) = Caller::new(subcommand, Naming::Kubernetes).to_variable();
+        push(&mut container["env"], json!({"name": name, "value": value}));
+        let status_file = json!({"name": RESTORE_STATUS_VARIABLE, "value": "/dev/termination-log"});
+        push(&mut container["env"], status_file);
+    }
+    spec
+}
+
+impl ObjectBuilder<'_> {
+    /// A container that runs one command of Quorate's image.
+    fn command_container(&self, name: &str, line: &CommandLine, mounts: &Mounts) -> Value {
+        let template = self.spec().pod_template.clone().unwrap_or_default();
+        // The kubelet would replace `$(NAME)` by the value of that variable.
+        let escape = |text: &String| text.replace('$', "$$");
+        let mut env: Vec<_> = template.env.iter().map(|it| json!(it)).collect();
+        env.push(json!({"name": "TMPDIR", "value": SCRATCH_DIR}));
+        env.extend(line.env.iter().map(|(name, it)| json!({"name": name, "value": escape(it)})));
+        json!({
+            "name": name,
+            "image": self.node_image,
+            "imagePullPolicy": template.image_pull_policy,
+            "command": ["/quorate"],
+            "args": line.args.iter().map(escape).collect::<Vec<_>>(),
+            "env": env,
+            "resources": self.spec().resources,
+            "volumeMounts": mounts.mounts,
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "securityContext": container_security_context(),
+        })
+    }
+
+    /// The pod of the job. It lacks the label of the cluster, by which members are selected.
+    pub(crate) fn backup_pod(
+        &self,
+        backup: &BackupSpec,
+        uses_tls: bool,
+        endpoints: &str,
+    ) -> Result<Pod, BuildError> {
+        let mut mounts = Mounts::with_scratch();
+        mounts.add_store(&backup.store, backup.identity());
+        let field = json!({"fieldPath": format!("metadata.annotations['{ENDPOINTS_ANNOTATION}']")});
+        let files = json!({"items": [{"path": "endpoints", "fieldRef": field}]});
+        mounts.add("cluster", ENDPOINTS_DIR, json!({"downwardAPI": files}));
+        let root = uses_tls.then(|| secret_name(&self.names.cluster, &BundleName::Root));
+        mounts.add_secret("root", CERTIFICATE_DIR, root.as_deref());
+
+        let file = format!("{ENDPOINTS_DIR}/endpoints");
+        let requested_at =
+            self.object.status.as_ref().and_then(|it| it.rollout.as_ref()?.full_requested_at);
+        let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
+            .with_full_after(requested_at)
+            .with_cluster_name(&self.name_in_backups());
+        line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
+        let mut container = self.store_container(backup, line, &mounts);
+        container["ports"] = json!([{"name": "state", "containerPort": STATE_PORT}]);
+        container["livenessProbe"] = json!({
+            "httpGet": {"path": "/livez", "port": "state"},
+            "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6,
+        });
+
+        let mut pod = self.store_pod(backup, &container, &mounts, StoreWork::Job);
+        pod["metadata"]["annotations"][ENDPOINTS_ANNOTATION] = json!(endpoints);
+        to_object("Pod", pod)
+    }
+
+    /// The pod that has to succeed before the cluster is bootstrapped; `None` if it needs none.
+    pub(crate) fn bootstrap_check_pod(&self) -> Result<Option<Pod>, BuildError> {
+        let line = CommandLine::check_bootstrap(self.spec(), &self.name_in_backups());
+        let Some((backup, line)) = self.spec().backup.as_ref().zip(line) else { return Ok(None) };
+
+        let mut mounts = Mounts::with_scratch();
+        mounts.add_store(&backup.store, IdentitySource { secret: None, file: None });
+        let container = self.store_container(backup, line, &mounts);
+        to_object("Pod", self.store_pod(backup, &container, &mounts, StoreWork::Check)).map(Some)
+    }
+
+    fn name_in_backups(&self) -> ClusterName {
+        let namespace = Some(self.names.namespace.clone());
+        ClusterName { name: self.names.cluster.clone(), namespace }
+    }
+
+    fn store_container(
+        &self,
+        backup: &BackupSpec,
+        mut line: CommandLine,
+        mounts: &Mounts,
+    ) -> Value {
+        let credentials_secret =
+            backup.store.bucket().and_then(|(_, _, bucket)| bucket.credentials_secret.clone());
+        let caller = Caller { credentials_secret, ..line.caller(Naming::Kubernetes) };
+        line.env.extend([caller.to_variable()]);
+
+        let mut container = self.command_container(BACKUP_CONTAINER, &line, mounts);
+        container["resources"] =
+            json!(backup.resources.as_ref().or(self.spec().resources.as_ref()));
+        container
+    }
+
+    /// A pod that can reach the store of `spec.backup`.
+    fn store_pod(
+        &self,
+        backup: &BackupSpec,
+        container: &Value,
+        mounts: &Mounts,
+        work: StoreWork,
+    ) -> Value {
+        let (restart_policy, label, name) = match work {
+            StoreWork::Job => ("Always", BACKUP_LABEL, "backup"),
+            StoreWork::Check => ("Never", BOOTSTRAP_CHECK_LABEL, "check"),
+        };
+        let template = self.spec().pod_template.clone().unwrap_or_default();
+        let mut tolerations = json!(template.tolerations);
+        for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+            let toleration = json!({
+                "key": key, "operator": "Exists", "effect": "NoExecute",
+                "tolerationSeconds": LOST_MACHINE_SECONDS,
+            });
+            push(&mut tolerations, toleration);
+        }
+        let account = service_account_of(&backup.store).cloned();
+        let spec = json!({
+            "restartPolicy": restart_policy,
+            "serviceAccountName": account.unwrap_or_else(|| self.service_account_name()),
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "securityContext": self.pod_security_context(),
+            "nodeSelector": template.node_selector,
+            "tolerations": tolerations,
+            "priorityClassName": template.priority_class_name,
+            "imagePullSecrets": template.image_pull_secrets,
+            "containers": [container],
+            "volumes": mounts.volumes,
+        });
+        let mut metadata = self.metadata("");
+        // Workload identities, network policies and service meshes select pods by these.
+        for (kind, entries) in [("labels", template.labels), ("annotations", template.annotations)]
+        {
+            for (key, value) in entries {
+                metadata[kind][key] = json!(value);
+            }
+        }
+        metadata["name"] = Value::Null;
+        // A pod on a lost machine keeps its name, so each one gets another.
+        metadata["generateName"] = json!(format!("{}-{name}-", self.names.cluster));
+        metadata["labels"][CLUSTER_LABEL] = Value::Null;
+        metadata["labels"][label] = json!(self.names.cluster);
+        metadata["labels"]["app.kubernetes.io/name"] = json!("quorate-backup");
+        metadata["annotations"][DIGEST_ANNOTATION] = json!(hex_digest(&json!([metadata, spec])));
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    }
+
+    /// How the snapshot is made with which a pod has to start; `None` unless the cluster is being
+    /// founded from one.
+    pub(crate) fn snapshot_origin(&self) -> Option<SnapshotOrigin> {
+        let status = self.object.status.as_ref()?;
+        status.founding.as_ref().filter(|it| it.cluster.is_none() && it.is_restore())?;
+        let declared = || Some(SnapshotOrigin::Backup(Box::new(self.spec().restore.clone()?)));
+        status.recovery.as_ref().map(|it| it.origin.clone()).or_else(declared)
+    }
+
+    /// Adds to a member's pod what a founding from a snapshot needs. The digest covers this, so the
+    /// pod is replaced by an ordinary one once the other members have joined.
+    pub(crate) fn with_restore(&self, mut spec: Value) -> Value {
+        let Some(origin) = self.snapshot_origin() else { return spec };
+        let (file, mut mounts) = (format!("{SCRATCH_DIR}/snapshot.db"), Mounts::with_scratch());
+        let member = &mut spec["containers"][0];
+        let is_upstream = self.spec().engine() == Engine::Etcd;
+        let container = match &origin {
+            SnapshotOrigin::Backup(restore) => {
+                mounts.add_store(&restore.from.store, restore.from.identity());
+                // A member with another image may be of a release that knows no packed files.
+                let mut line = CommandLine::export(restore, self.spec(), &file)
+                    .packed_if(!is_upstream && member["image"] == self.node_image);
+                if self.object.status.as_ref().is_none_or(|status| status.recovery.is_none()) {
+                    line = line.for_new_cluster(self.spec());
+                }
+                self.command_container(RESTORE_CONTAINER, &line, &mounts)
+            }
+            SnapshotOrigin::Data { location, bump_revision, salvage } => {
+                mounts.add_claim("former", FORMER_HOME, location);
+                let (data, etcd) = (format!("{FORMER_HOME}/data"), is_upstream.then_some("etcd"));
+                let line = CommandLine::extract(&data, etcd, *bump_revision, *salvage, &file)
+                    .packed_if(!is_upstream);
+                let mut container = self.command_container(RESTORE_CONTAINER, &line, &mounts);
+                // The data is opened by the engine that has written it.
+                container["image"] = member["image"].clone();
+                container["command"] = member["command"].clone();
+                let shared = member["volumeMounts"].as_array().into_iter().flatten();
+                for mount in shared.filter(|it| it["name"] != "data") {
+                    push(&mut container["volumeMounts"], mount.clone());
+                }
+                container
+            }
+        };
+        push(&mut member["args"], json!(format!("--restore-from={file}")));
+        push(&mut member["volumeMounts"], mounts.mounts[0].clone());
+        push(&mut spec["initContainers"], container);
+        mounts.volumes.into_iter().for_each(|it| push(&mut spec["volumes"], it));
+        if let SnapshotOrigin::Backup(restore) = &origin
+            && let Some(account) = service_account_of(&restore.from.store)
+        {
+            spec["serviceAccountName"] = json!(account);
+        }
+        spec
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::spec::{API_VERSION, KIND};
+
+    use super::*;
+    use crate::objects::naming::ObjectNames;
+    use crate::resource::ClusterObject;
+
+    #[test]
+    fn the_pod_of_the_job_has_what_a_workload_identity_of_azure_needs() {
+        let label = "azure.workload.identity/use";
+        let store = json!({"azure": {"bucket": "b", "account": "shop", "cloudIdentity": true}});
+        let template = json!({"labels": {label: "true"}, "annotations": {"team": "orders"}});
+        let object: ClusterObject = serde_json::from_value(json!({
+            "apiVersion": API_VERSION, "kind": KIND,
+            "metadata": {"name": "orders", "namespace": "databases", "uid": "1"},
+            "spec": {"replicas": 3, "backup": {"store": store}, "podTemplate": template},
+        }))
+        .unwrap();
+        let names = ObjectNames { cluster: "orders".to_owned(), namespace: "databases".to_owned() };
+        let builder = ObjectBuilder {
+            names: &names,
+            object: &object,
+            spec: &object.spec,
+            node_image: "quorate:dev",
+        };
+        let pod =
+            json!(builder.backup_pod(object.spec.backup.as_ref().unwrap(), false, "").unwrap());
+        assert_eq!(pod["metadata"]["labels"][label], "true");
+        assert_eq!(pod["metadata"]["annotations"]["team"], "orders");
+        let account = json!({"name": "QUORATE_BACKUP_STORE_ACCOUNT", "value": "shop"});
+        assert!(pod["spec"]["containers"][0]["env"].as_array().unwrap().contains(&account));
+    }
+}

@@ -1,0 +1,37 @@
+//! The `NetworkPolicy` of `spec.networkPolicy`.
+
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use quorate_cluster::spec::NetworkPolicySpec;
+use serde_json::json;
+
+use super::build::{BuildError, to_object};
+use super::naming::{BACKUP_LABEL, CLUSTER_LABEL, client_ports, metrics_port};
+use crate::cluster::Cluster;
+
+pub(crate) fn network_policy(
+    cluster: &Cluster,
+    name: &str,
+    spec: &NetworkPolicySpec,
+    operator: &str,
+) -> Result<NetworkPolicy, BuildError> {
+    let label = &cluster.names.cluster;
+    let trusted = json!([
+        {"podSelector": {"matchLabels": {CLUSTER_LABEL: label}}},
+        {"podSelector": {"matchLabels": {BACKUP_LABEL: label}}},
+        {
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": operator}},
+            "podSelector": {"matchLabels": {"app.kubernetes.io/name": "quorate-operator"}},
+        },
+    ]);
+    let clients =
+        if spec.clients.is_empty() { json!([{"podSelector": {}}]) } else { json!(spec.clients) };
+    let ports =
+        client_ports(&cluster.object.spec).into_iter().chain([metrics_port(&cluster.object.spec)]);
+    let ports: Vec<_> = ports.map(|it| json!({"port": it, "protocol": "TCP"})).collect();
+    let spec = json!({
+        "podSelector": {"matchLabels": {CLUSTER_LABEL: label}},
+        "policyTypes": ["Ingress"],
+        "ingress": [{"from": trusted}, {"from": clients, "ports": ports}],
+    });
+    to_object("NetworkPolicy", json!({"metadata": cluster.builder().metadata(name), "spec": spec}))
+}

@@ -1,0 +1,176 @@
+//! Gathers the facts for the planner's report from the resource, the objects and the memory.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use quorate_cluster::spec::Storage;
+use quorate_cluster::{Fault, NodeName, Timestamp};
+use quorate_plan::report::kubernetes::{
+    FailedResize, KubernetesFacts, OnlyMember, VersionMismatch,
+};
+use quorate_plan::report::{Facts, Platform, Resource, ServiceStatus, Shutdown};
+use quorate_reconcile::metrics::PlatformFacts;
+
+use super::availability::Availability;
+use super::{ClusterStatus, from_kubernetes_time};
+use crate::cluster::Cluster;
+use crate::decide::backup::backups;
+use crate::decide::claims::foreign_claims;
+use crate::decide::successors::needs_trial;
+use crate::memory::Memory;
+use crate::read::interpret;
+use crate::read::observe::pod_wait_reasons;
+use crate::read::raw_observation::RawObservation;
+
+/// All that the operator knows of a cluster besides the planner's observation.
+pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> Facts {
+    let (status, problems) = (cluster.status(), &memory.problems);
+    let refusals = cluster
+        .spec_error()
+        .into_iter()
+        .chain(&problems.refused_client_service)
+        .chain(&problems.refused_network_policy)
+        .chain(&problems.refused_volume_change);
+    let shutdown = if problems.is_namespace_deleted {
+        Some(Shutdown::Deletion)
+    } else {
+        (status.hibernated && cluster.object.spec.is_hibernated()).then_some(Shutdown::Hibernation)
+    };
+    Facts {
+        platform: platform(cluster),
+        services: services(cluster, memory),
+        is_paused: cluster.spec_choice.written.is_paused(),
+        shutdown,
+        is_waking: memory.times.availability == Availability::Waking,
+        refused_specs: refusals.map(Fault::from).collect(),
+        kept_sections: cluster.spec_choice.kept_sections.clone(),
+        lacks_tls_choice: cluster.spec_choice.lacks_tls(),
+        machines: of_pods(cluster, raw, |pod| pod.spec.as_ref()?.node_name.clone()),
+        away_since: away_since(status, raw.steady_now),
+        last_store_problem: problems.store.clone(),
+        of_reconciler: memory.failures.problems(),
+        kubernetes: kubernetes_facts(cluster, memory, raw),
+        ..Facts::default()
+    }
+}
+
+/// The names that commands need.
+pub(crate) fn platform(cluster: &Cluster) -> Platform {
+    let places = cluster.status().places.iter().filter(|(_, it)| it.started);
+    Platform::Kubernetes(Resource {
+        namespace: cluster.names.namespace.clone(),
+        name: cluster.names.cluster.clone(),
+        pods: places.map(|(node, it)| (node.clone(), it.pod.clone())).collect(),
+        endpoints: None,
+    })
+}
+
+/// What the metrics show besides the report.
+pub(crate) fn facts_for_metrics(
+    cluster: &Cluster,
+    memory: &Memory,
+    api_writes: u64,
+) -> PlatformFacts {
+    let operation = cluster.status().operation.as_ref();
+    PlatformFacts {
+        operation_since: operation.map(|it| from_kubernetes_time(&it.since)),
+        deadlines: backups(cluster, &memory.backup).map(|(spec, report)| report.deadlines(spec)),
+        api_writes: Some(api_writes),
+    }
+}
+
+/// Since when the status has called each node unhealthy. A time that lies in the future is left out.
+pub(super) fn away_since(status: &ClusterStatus, now: Timestamp) -> BTreeMap<NodeName, Timestamp> {
+    let times = status.members.iter().filter_map(|member| {
+        let since = from_kubernetes_time(member.down_since.as_ref()?);
+        (!since.is_in_future(now)).then(|| (member.name.clone(), since))
+    });
+    times.collect()
+}
+
+/// The nodes whose next member waits for the trial of its place.
+pub(super) fn nodes_awaiting_trial<'a>(
+    cluster: &'a Cluster,
+    raw: &'a RawObservation,
+) -> impl Iterator<Item = &'a NodeName> {
+    let places = cluster.status().places.iter();
+    places.filter(move |(node, place)| needs_trial(cluster, node, place, raw)).map(|it| it.0)
+}
+
+fn services(cluster: &Cluster, memory: &Memory) -> ServiceStatus {
+    let mut backup = memory.backup.report.as_ref().map(|it| it.status.clone());
+    // A job that is stopped for a hibernation has no pod to look at.
+    if let Some(backup) = backup.as_mut().filter(|_| memory.backup.is_suspended) {
+        backup.set_fault(None);
+    }
+    ServiceStatus { tls: cluster.tls_status.clone(), auth: cluster.status().auth.clone(), backup }
+}
+
+fn kubernetes_facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> KubernetesFacts {
+    let problems = &memory.problems;
+    let is_awaited =
+        |it: &(NodeName, String)| nodes_awaiting_trial(cluster, raw).any(|node| *node == it.0);
+    let without_machine = of_pods(cluster, raw, interpret::scheduling_failure);
+    let mut unschedulable = pod_wait_reasons(cluster, raw);
+    unschedulable.retain(|node, _| without_machine.contains_key(node));
+    KubernetesFacts {
+        unplaced_successor: problems.unplaced_successor.clone().filter(is_awaited),
+        taken_names: problems.taken_names.values().cloned().collect(),
+        budget_conflict: problems.budget_conflict.clone(),
+        other_operator: problems.other_operator.clone(),
+        version_mismatch: version_mismatch(cluster, raw),
+        only_copy: problems.update_blocked_node.clone(),
+        failed_resizes: of_claims(cluster, |claim| {
+            let refused = problems.refused_expansions.get(claim)?;
+            let (size, why) = (refused.size.clone(), refused.why.clone());
+            Some(FailedResize { claim: claim.clone(), size, why })
+        }),
+        foreign_claims: foreign_claims(cluster, raw),
+        crashes: of_pods(cluster, raw, |pod| interpret::recent_crash(pod, raw.now)),
+        unschedulable,
+        deleted_claims: of_claims(cluster, |name| {
+            let claim = raw.claims.get(name);
+            claim.is_none_or(|it| it.metadata.deletion_timestamp.is_some()).then(|| name.clone())
+        }),
+        only_member: only_member(cluster, raw),
+        watch_failure: problems.watch_failure.clone(),
+        outdated_nodes: Vec::new(),
+        unstarted_pods: problems.unstarted_pods.clone(),
+        failed_upgrade: memory.upgrades.failure_elsewhere(&cluster.object),
+    }
+}
+
+/// What a function finds in the pod of each node.
+fn of_pods<T>(
+    cluster: &Cluster,
+    raw: &RawObservation,
+    find: impl Fn(&Pod) -> Option<T>,
+) -> BTreeMap<NodeName, T> {
+    let places = cluster.status().places.iter();
+    places.filter_map(|(node, it)| Some((node.clone(), find(raw.pods.get(&it.pod)?)?))).collect()
+}
+
+/// What a function finds for the name of each member's claim.
+fn of_claims<T>(cluster: &Cluster, find: impl Fn(&String) -> Option<T>) -> BTreeMap<NodeName, T> {
+    let places = cluster.status().places.iter().filter(|(_, it)| it.started);
+    places.filter_map(|(node, it)| Some((node.clone(), find(it.volume.as_ref()?)?))).collect()
+}
+
+fn version_mismatch(cluster: &Cluster, raw: &RawObservation) -> Option<VersionMismatch> {
+    let wanted = cluster.object.spec.version()?.to_owned();
+    let (node, other) = raw.statuses.iter().find(|(_, status)| status.version != wanted)?;
+    Some(VersionMismatch { node: node.clone(), runs: other.version.clone(), wanted })
+}
+
+fn only_member(cluster: &Cluster, raw: &RawObservation) -> Option<OnlyMember> {
+    let spec = &cluster.object.spec;
+    let is_alone = raw
+        .members
+        .known()
+        .map_or(cluster.status().voting_members == 1, |it| it.members.len() == 1);
+    let is_meant_so = spec.replicas.unwrap_or(1) == 1 && spec.wants_disruption_budget();
+    (is_alone && is_meant_so).then(|| match spec.storage() {
+        Storage::Volume(_) => OnlyMember::OnVolume,
+        Storage::EmptyDir(_) => OnlyMember::InPod,
+    })
+}

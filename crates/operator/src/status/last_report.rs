@@ -1,0 +1,182 @@
+//! Finds the problems that a status cannot have: because its operator is gone, or is of a release
+//! without `status.problems`. The status is read back as an observation, for the planner's report.
+
+use std::collections::BTreeMap;
+
+use quorate_cluster::rollout::ObservedRollout;
+use quorate_cluster::standby::WantedStandby;
+use quorate_cluster::{
+    ClusterId, Delays, Disk, EngineOptions, EtcdFindings, Health, Member, MemberList, Observed,
+    ObservedNode, ObservedUpkeep, Process, ReadResult, RemediationLimits, Role, RolloutPolicy,
+    Timestamp, UpkeepPolicy, Wanted, WantedNode,
+};
+use quorate_plan::Step;
+use quorate_plan::report::{
+    Command, Facts, Platform, Problem, ProblemKind, ProblemView, Reconciler, Remedy, Report,
+    Resource, ServiceStatus, Shutdown, TurnFailure,
+};
+
+use super::facts::away_since;
+use super::verdict::{CheckedStatus, Sighting};
+use super::{ClusterStatus, MemberStatus, Phase, from_kubernetes_time};
+use crate::resource::ClusterObject;
+
+/// `status.problems`, and all that it lacks.
+pub(super) fn problems(
+    object: &ClusterObject,
+    checked: &CheckedStatus,
+    sighting: &Sighting<'_>,
+) -> Vec<ProblemView> {
+    let (status, facts) = (&checked.status, facts(object, checked, sighting));
+    let (wanted, observed) = read_back(checked, sighting.now);
+    let mut found = Report::new(&wanted, &observed, Step::Done, &facts).problem_views();
+    let mut reported = status.problems.clone();
+    if reported.is_empty() && facts.shutdown.is_none() {
+        reported = problems_in_sentences(status, &facts.platform);
+        reported.retain(|it| found.iter().all(|found| found.reason != it.reason));
+    }
+    let is_outage = |it: &ProblemView| it.kind().is_some_and(ProblemKind::is_outage);
+    if reported.iter().any(is_outage) || status.is_unobserved() {
+        found.retain(|it| !is_outage(it));
+    }
+    let worst = |problems: &[ProblemView]| problems.iter().map(|it| it.severity).max();
+    if worst(&found) > worst(&reported) { [found, reported] } else { [reported, found] }.concat()
+}
+
+fn facts(object: &ClusterObject, checked: &CheckedStatus, sighting: &Sighting<'_>) -> Facts {
+    let (status, metadata) = (&checked.status, &object.metadata);
+    let of_members = |text: fn(&MemberStatus) -> Option<String>| {
+        status.members.iter().filter_map(|it| Some((it.name.clone(), text(it)?))).collect()
+    };
+    let is_deleted = metadata.deletion_timestamp.is_some() || status.phase == Some(Phase::Deleting);
+    let is_hibernated = status.hibernated && object.spec.is_hibernated();
+    let mut facts = Facts {
+        platform: Platform::Kubernetes(Resource {
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            pods: of_members(|it| it.pod.clone()),
+            endpoints: None,
+        }),
+        reconciler: match sighting.is_operator_ready {
+            Some(false) => Reconciler::Absent,
+            Some(true) | None => Reconciler::Runs,
+        },
+        shutdown: is_deleted
+            .then_some(Shutdown::Deletion)
+            .or(is_hibernated.then_some(Shutdown::Hibernation)),
+        ..Facts::default()
+    };
+    facts.kubernetes.outdated_nodes.clone_from(&checked.outdated);
+    let failure = sighting.status_failure.map(|it| TurnFailure::StatusNotWritten(it.to_owned()));
+    facts.of_reconciler.extend(failure.as_ref().map(TurnFailure::problem));
+    if status.problems.is_empty() {
+        let ClusterStatus { tls, auth, backup, .. } = status.clone();
+        facts.services = ServiceStatus { tls, auth, backup };
+        facts.is_paused = status.phase == Some(Phase::Paused);
+        facts.machines = of_members(|it| it.machine.clone());
+        facts.away_since = away_since(status, sighting.now);
+        // An earlier release has only the time at which the first member has become unhealthy.
+        if let Some(degraded) = status.condition("Degraded").filter(|it| it.reason == "NotHealthy")
+            && facts.away_since.is_empty()
+        {
+            let since = from_kubernetes_time(&degraded.last_transition_time);
+            let away = status.members.iter().filter(|it| !it.is_serving());
+            facts.away_since = away.map(|it| (it.name.clone(), since)).collect();
+        }
+    }
+    facts
+}
+
+/// What an earlier release has said in `blocked` and in the conditions. Its sentences stay whole.
+fn problems_in_sentences(status: &ClusterStatus, platform: &Platform) -> Vec<ProblemView> {
+    let blocked = status.blocked.iter().filter_map(|it| {
+        let problem = Problem::new(ProblemKind::from_reason(&it.reason)?, &it.message);
+        Some(problem.remedy(Remedy::say(&it.unblock)))
+    });
+    let conditions = ["StoreHealthy", "Degraded"].into_iter().filter_map(|it| status.condition(it));
+    let conditions = conditions.filter(|it| it.status != "Unknown").filter_map(|it| {
+        let is_blocked_by_it = status.blocked.as_ref().is_some_and(|by| by.reason == it.reason);
+        let kind = ProblemKind::from_reason(&it.reason).filter(|_| !is_blocked_by_it)?;
+        Some(Problem::new(kind, &it.message))
+    });
+    let more = || Remedy::run("the conditions and Events have more", Command::Status);
+    blocked.chain(conditions).map(|it| it.remedy(more()).render(platform)).collect()
+}
+
+/// The little that the status shows of the members. A node's name stands in for its peer URL.
+fn read_back(checked: &CheckedStatus, now: Timestamp) -> (Wanted, Observed) {
+    let CheckedStatus { status, outdated, serves } = checked;
+    let listed = status.members.iter().filter_map(|it| {
+        let (name, client_urls) = (it.name.to_string(), Vec::new());
+        Some(Member {
+            id: it.id?,
+            role: it.role?,
+            peer_urls: vec![name.clone()],
+            name,
+            client_urls,
+        })
+    });
+    let members = if *serves {
+        let cluster = status.cluster_id.unwrap_or(ClusterId(0));
+        ReadResult::Known(MemberList { cluster, leader: None, members: listed.collect() })
+    } else if outdated.is_empty() {
+        let available = status.condition("Available");
+        ReadResult::Unknown(available.map(|it| it.message.clone()).unwrap_or_default())
+    } else {
+        ReadResult::Unknown("too few pods are ready".to_owned())
+    };
+    let nodes = status.members.iter().map(|it| (it.name.clone(), observed_node(it, now)));
+    let observed = Observed {
+        now,
+        record: status.record(),
+        members,
+        first_seen: BTreeMap::new(),
+        nodes: nodes.collect(),
+        stores: BTreeMap::new(),
+        upkeep: ObservedUpkeep::default(),
+        rollout: ObservedRollout::default(),
+        is_outage_lasting: false,
+    };
+    let wanted_nodes = status.members.iter().map(|it| {
+        (it.name.clone(), WantedNode { peer_url: it.name.to_string(), client_urls: Vec::new() })
+    });
+    let wanted = Wanted {
+        name: String::new(),
+        token: String::new(),
+        nodes: wanted_nodes.collect(),
+        options: EngineOptions::default(),
+        remediation: RemediationLimits::default(),
+        delays: Delays::default(),
+        upkeep: UpkeepPolicy::default(),
+        rollout: RolloutPolicy::default(),
+        standby: WantedStandby::default(),
+        is_restored: false,
+        defaults: quorate_cluster::Defaults::Former,
+    };
+    (wanted, observed)
+}
+
+fn observed_node(member: &MemberStatus, now: Timestamp) -> ObservedNode {
+    let health = member.id.filter(|_| member.is_serving()).map_or(Health::Silent, |id| {
+        let role = member.role.unwrap_or(Role::Learner);
+        Health::Answers { member: id, role, has_leader: true, caught_up: true, progress_at: now }
+    });
+    ObservedNode {
+        process: Process::Running { supervised: true },
+        process_since: now,
+        disk: Disk::Unknown(String::new()),
+        stamp: None,
+        promised: None,
+        health,
+        unhealthy_since: None,
+        exit: None,
+        data_gone: false,
+        etcd: EtcdFindings::default(),
+        peer_url: Some(member.name.to_string()),
+        outdated: false,
+        on_trial: false,
+        engine_refusal: None,
+        awaits_machine: false,
+        unreachable_since: None,
+    }
+}

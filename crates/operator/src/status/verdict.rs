@@ -1,0 +1,147 @@
+//! What a reader of the status, such as the kubectl plugin or the live page, says of a cluster.
+//!
+//! The problems are those of `status.problems`. `last_report` adds what no operator has written.
+
+use quorate_cluster::{NodeName, Role, Timestamp, quorum};
+use quorate_plan::report::{ClusterHealth, NodeHealth, ProblemView};
+
+use super::last_report::problems;
+use super::{ClusterStatus, MemberStatus, Phase};
+use crate::cluster_client::MemberPod;
+use crate::resource::ClusterObject;
+
+/// Why the status of every cluster may be out of date.
+pub const NO_OPERATOR: &str = "no operator is ready, and this is its last report";
+const CONTRADICTED: &str =
+    "the operator calls members healthy whose pods are gone or not ready; check that it runs";
+const NOT_WRITTEN: &str = "the operator cannot write the status, and this is its last report";
+const NEW_SPEC: &str = "the operator has not reported on the present spec yet";
+
+/// What a reader has seen besides the resource.
+#[derive(Clone, Copy, Debug)]
+pub struct Sighting<'a> {
+    /// `None` if the reader may see no operator's Deployment.
+    pub is_operator_ready: Option<bool>,
+    /// The members' pods; `None` if they were not read.
+    pub pods: Option<&'a [MemberPod]>,
+    /// Why the operator cannot write the status of this version of the resource, according to its Events.
+    pub status_failure: Option<&'a str>,
+    /// The present time.
+    pub now: Timestamp,
+}
+
+/// The state of a cluster, as far as its status and the reader's own sighting show it.
+#[derive(Clone, Debug)]
+pub struct Verdict {
+    /// `None` if no operator has seen the cluster.
+    pub health: Option<ClusterHealth>,
+    /// Whether a quorum answers.
+    pub serves: bool,
+    /// The state in one line.
+    pub sentence: String,
+    /// What a person should know, with each consequence below its cause.
+    pub problems: Vec<ProblemView>,
+    /// Why the status may be out of date.
+    pub stale: Option<&'static str>,
+    /// How many more voters may fail; `None` without a quorum.
+    pub tolerance: Option<usize>,
+    /// The members, corrected by their pods.
+    pub members: Vec<MemberStatus>,
+}
+
+/// A status that was compared with the pods.
+pub(super) struct CheckedStatus {
+    pub(super) status: ClusterStatus,
+    /// The nodes that the operator has called healthy, and that are not.
+    pub(super) outdated: Vec<NodeName>,
+    /// Whether a quorum has answered the operator, and enough of its pods are left.
+    pub(super) serves: bool,
+}
+
+impl Verdict {
+    /// The verdict on a resource as the API server has returned it.
+    pub fn of(object: &ClusterObject, sighting: &Sighting<'_>) -> Verdict {
+        let checked = check_against_pods(object.status.clone().unwrap_or_default(), sighting);
+        let problems = problems(object, &checked, sighting);
+        let sentence = first_line(object, &checked, &problems);
+        let CheckedStatus { status, outdated, serves } = checked;
+        let health = status.phase.map(|phase| match phase {
+            _ if status.hibernated || phase == Phase::Deleting => ClusterHealth::Stopped,
+            _ if status.is_unobserved() => ClusterHealth::Degraded,
+            Phase::Founding if !serves => ClusterHealth::Working,
+            _ if !serves => ClusterHealth::NoQuorum,
+            _ if problems.iter().any(ProblemView::needs_person) => ClusterHealth::Degraded,
+            Phase::Ready if outdated.is_empty() => ClusterHealth::Healthy,
+            _ => ClusterHealth::Working,
+        });
+        let stale = if sighting.is_operator_ready == Some(false) {
+            Some(NO_OPERATOR)
+        } else if sighting.status_failure.is_some() {
+            Some(NOT_WRITTEN)
+        } else if status.observed_generation != object.metadata.generation {
+            Some(NEW_SPEC)
+        } else {
+            (!outdated.is_empty()).then_some(CONTRADICTED)
+        };
+        // The condition outlasts a lost quorum by some seconds.
+        let tolerance = (serves && status.ready_replicas > 0).then(|| {
+            status.healthy_voters().saturating_sub(quorum(status.voting_members as usize))
+        });
+        Verdict { health, serves, sentence, problems, stale, tolerance, members: status.members }
+    }
+}
+
+/// Unlike the operator's Deployment, most users may see the pods.
+fn check_against_pods(mut status: ClusterStatus, sighting: &Sighting<'_>) -> CheckedStatus {
+    // During a change, the readiness of a healthy member lags or is withdrawn on purpose.
+    let must_be_ready = status.phase == Some(Phase::Ready) && status.operation.is_none()
+        || sighting.status_failure.is_some()
+        || sighting.is_operator_ready == Some(false);
+    let mut outdated = Vec::new();
+    for member in &mut status.members {
+        let Some(pods) = sighting.pods else { break };
+        let pod = pods.iter().find(|it| it.name == member.pod);
+        member.machine = pod.and_then(|it| it.machine.clone());
+        let is_unready = must_be_ready && member.role == Some(Role::Voter);
+        if member.is_serving() && pod.is_none_or(|it| is_unready && !it.is_ready) {
+            member.health = if pod.is_some() { NodeHealth::Silent } else { NodeHealth::Stopped };
+            outdated.push(member.name.clone());
+        }
+    }
+    let left = status.members.iter().filter(|it| it.role == Some(Role::Voter) && it.is_serving());
+    let has_quorum = outdated.is_empty() || left.count() >= quorum(status.voting_members as usize);
+    CheckedStatus { serves: status.is_true("Available") && has_quorum, status, outdated }
+}
+
+/// Whether the cluster serves, how many voters are healthy, and the first cause that needs a person.
+fn first_line(object: &ClusterObject, checked: &CheckedStatus, problems: &[ProblemView]) -> String {
+    let CheckedStatus { status, outdated, serves } = checked;
+    let name = object.metadata.name.as_deref().unwrap_or_default();
+    let phase = match status.phase {
+        None => "not seen by an operator yet".to_owned(),
+        Some(phase) if outdated.is_empty() => phase.to_string(),
+        Some(phase) => format!("last reported as {phase}"),
+    };
+    if let Some(alarm) =
+        status.condition("StoreHealthy").filter(|it| it.status == "False" && *serves)
+    {
+        return format!("{name} refuses writes ({phase}): {}", alarm.message);
+    }
+    if let Some(it) = status.standby.as_ref().filter(|it| it.refuses_writes() && *serves) {
+        return format!("{name} ({phase}) is {}", it.without_figures());
+    }
+    let line = if status.is_unobserved() {
+        format!("{name} may serve ({phase}): its state is unknown")
+    } else {
+        format!(
+            "{name} {} ({phase}): {} of {} voters are healthy",
+            if *serves { "serves" } else { "does not serve" },
+            status.healthy_voters(),
+            status.voting_members
+        )
+    };
+    match problems.first().filter(|_| problems.iter().any(ProblemView::needs_person)) {
+        Some(first) => format!("{line}. {}.", first.title),
+        None => line,
+    }
+}

@@ -1,0 +1,161 @@
+//! Recovers from a lost quorum on Kubernetes, if a person asks for it (safety 40).
+//!
+//! One write of the status ends the former founding. From there on, each turn deletes the former
+//! pods and sets their volumes aside, until the planner can found the new cluster. It gets new pod
+//! names and new volumes, so a pod on a machine that does not answer never joins it.
+
+use kube::ResourceExt;
+use quorate_cluster::backup::BackupStatus;
+use quorate_reconcile::backup::BackupReport;
+use serde_json::json;
+
+use super::Writer;
+use crate::cluster::Cluster;
+use crate::decide::TurnPlan;
+use crate::decide::recovery::{RECOVER_ANNOTATION, check_request};
+use crate::error::PodsError;
+use crate::memory::{Memory, Outage, StateTimes};
+use crate::objects::naming::{CLUSTER_LABEL, KEPT_ANNOTATION, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION};
+use crate::read::Reader;
+use crate::read::interpret::volume_data_owner;
+use crate::read::raw_observation::RawObservation;
+use crate::read::remains::read_remains_if_due;
+use crate::status::problems::{Notice, Problems};
+use crate::status::{ClusterStatus, Phase, Recovery};
+
+/// Notes what is left during an outage, and takes up a request for a recovery. Returns whether
+/// the cluster was ended, after which the planned step must not be carried out.
+pub(crate) async fn follow_recovery(
+    cluster: &mut Cluster,
+    memory: &mut Memory,
+    reader: &Reader,
+    writer: &mut Writer,
+    plan: TurnPlan<'_>,
+) -> Result<bool, PodsError> {
+    let request = cluster.object.annotations().get(RECOVER_ANNOTATION).cloned();
+    read_remains_if_due(cluster, &mut memory.outage, plan, request.is_some()).await;
+    if cluster.object.spec.is_paused() {
+        return Ok(false);
+    }
+    if cluster.status().is_recovering() && cluster.status().founding.is_none() {
+        // Another operator may have founded the new cluster since this status was read.
+        if !reader.is_cluster_object_current(cluster).await? {
+            return Ok(true);
+        }
+        remove_former_members(cluster, writer, plan.raw).await?;
+    }
+    if cluster.status().is_recovering() && plan.seen.members.known().is_some() {
+        unlist_former_pods(cluster, &mut memory.problems, writer, plan.raw).await;
+    }
+    let Some(request) = request else { return Ok(false) };
+    let is_ended = match check_request(cluster, &memory.outage, plan, &request) {
+        Ok(Some(recovery)) => {
+            if !Box::pin(end_founding(cluster, memory, writer, recovery)).await? {
+                return Ok(true);
+            }
+            true
+        }
+        Ok(None) => false,
+        Err(message) => {
+            memory.problems.notice = Some(Notice { reason: "RecoveryRefused", message });
+            false
+        }
+    };
+    writer.remove_request(cluster, RECOVER_ANNOTATION).await?;
+    Ok(is_ended)
+}
+
+/// Takes the former pods on silent machines out of the headless Service, which also lists pods
+/// that are terminating. When their network heals, they may have a quorum until their kubelets
+/// end them, and would acknowledge writes that the recovered cluster never gets. The operator
+/// no longer sees them afterwards, so this waits until their volumes have been read.
+async fn unlist_former_pods(
+    cluster: &Cluster,
+    problems: &mut Problems,
+    writer: &mut Writer,
+    raw: &RawObservation,
+) {
+    let mut still_listed = Vec::new();
+    for (name, pod) in &raw.pods {
+        let is_in_use = cluster.status().places.values().any(|it| it.pod == *name);
+        let unlabel = json!({"labels": {CLUSTER_LABEL: null}});
+        if !is_in_use
+            && pod.metadata.deletion_timestamp.is_some()
+            && writer.patch_pod_metadata(cluster, pod, unlabel).await.is_err()
+        {
+            still_listed.push(name.as_str());
+        }
+    }
+    // This is no error of the turn, because the recovered cluster has to get its other members.
+    if !still_listed.is_empty() {
+        let message = format!(
+            "former members could not be taken out of the headless Service, and may serve its \
+             clients again; run: kubectl label pod -n {} {} {CLUSTER_LABEL}-",
+            cluster.names.namespace,
+            still_listed.join(" ")
+        );
+        problems.notice = Some(Notice { reason: "Refused", message });
+    }
+}
+
+/// Records the recovery in place of the founding. Returns false if somebody else has changed
+/// the resource meanwhile.
+async fn end_founding(
+    cluster: &mut Cluster,
+    memory: &mut Memory,
+    writer: &mut Writer,
+    recovery: Recovery,
+) -> Result<bool, PodsError> {
+    let former = cluster.status().clone();
+    let failed_attempt = former.founding.filter(|it| it.cluster.is_none()).map(|it| it.id);
+    let message = format!("cluster {} is ended; its volumes are kept", recovery.former_cluster);
+    let status = ClusterStatus {
+        about: former.about,
+        observed_generation: former.observed_generation,
+        selector: former.selector,
+        phase: Some(Phase::Founding),
+        tls: former.tls,
+        auth: former.auth,
+        backup: former.backup.map(|_| BackupStatus::default()),
+        given_up: failed_attempt.or(former.given_up),
+        recovery: Some(recovery),
+        conditions: former.conditions,
+        ..ClusterStatus::default()
+    };
+    if writer.write_status(cluster, status).await?.is_some() {
+        return Ok(false);
+    }
+    memory.problems.notice = Some(Notice { reason: "Recovering", message });
+    (memory.outage, memory.times) = (Outage::default(), StateTimes::default());
+    memory.backup.report = cluster.status().backup.clone().map(BackupReport::new);
+    memory.problems.store = None;
+    cluster.draft_places.clear();
+    memory.incarnations.clear();
+    memory.cache.needs_pruning = true;
+    Ok(true)
+}
+
+async fn remove_former_members(
+    cluster: &Cluster,
+    writer: &mut Writer,
+    raw: &RawObservation,
+) -> Result<(), PodsError> {
+    for pod in raw.pods.values() {
+        // Without ready pods, a Service falls back on terminating ones that it selects.
+        if pod.labels().get(ROLE_LABEL).is_some_and(|it| it == "voter") {
+            writer
+                .patch_pod_metadata(cluster, pod, json!({"labels": {ROLE_LABEL: "learner"}}))
+                .await?;
+        }
+        writer.delete_pod(cluster, pod).await?;
+    }
+    for claim in raw.claims.values() {
+        if !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION) {
+            let now = raw.now.0.to_string();
+            let id = volume_data_owner(claim).map(|it| it.cluster);
+            let annotations = json!({SET_ASIDE_AT_ANNOTATION: now, KEPT_ANNOTATION: id});
+            writer.annotate_volume(cluster, claim, annotations).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! Takes up requests to replace members, and runs the trials of their successors (safety 22).
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use quorate_cluster::NodeName;
+
+use super::Writer;
+use super::volumes::create_volume;
+use crate::cluster::Cluster;
+use crate::decide::TurnPlan;
+use crate::decide::successors::{
+    CANCEL_ANNOTATION, IN_PLACE_ANNOTATION, NO_PLACE, REPLACE_ANNOTATION, TrialAction, plan_trials,
+    record_request, with_present_successors,
+};
+use crate::error::PodsError;
+use crate::memory::Memory;
+use crate::objects::naming::TRIAL_LABEL;
+use crate::read::interpret::machine_of;
+use crate::read::machines::is_cordoned;
+use crate::read::raw_observation::RawObservation;
+use crate::read::{Reader, random};
+use crate::status::Successor;
+use crate::status::problems::Notice;
+
+/// Records the requests in the resource's annotations, and removes these.
+pub(crate) async fn take_up_requests(
+    cluster: &mut Cluster,
+    memory: &mut Memory,
+    reader: &Reader,
+    writer: &mut Writer,
+    plan: TurnPlan<'_>,
+) -> Result<(), PodsError> {
+    for annotation in [REPLACE_ANNOTATION, IN_PLACE_ANNOTATION, CANCEL_ANNOTATION] {
+        let Some(node) = cluster.object.annotations().get(annotation).cloned() else { continue };
+        let (node, mut status) = (NodeName(node), cluster.status().clone());
+        match refuse_request(cluster, reader, annotation, &node, plan).await {
+            None => record_request(&mut status, annotation, node, plan),
+            refusal => memory.problems.notice = refusal,
+        }
+        if writer.write_status(cluster, status).await?.is_none() {
+            writer.remove_request(cluster, annotation).await?;
+        }
+        memory.cache.needs_pruning = true;
+    }
+    Ok(())
+}
+
+async fn refuse_request(
+    cluster: &Cluster,
+    reader: &Reader,
+    annotation: &str,
+    node: &NodeName,
+    TurnPlan { seen, raw, .. }: TurnPlan<'_>,
+) -> Option<Notice> {
+    if !seen.nodes.contains_key(node) {
+        let nodes: Vec<_> = seen.nodes.keys().map(ToString::to_string).collect();
+        let message = format!(
+            "the annotation {annotation} names {node}, which is no node of this cluster; its \
+             nodes are {}",
+            nodes.join(", ")
+        );
+        return Some(Notice { reason: "UnknownNode", message });
+    }
+    let place = cluster.place(node).filter(|_| annotation == IN_PLACE_ANNOTATION)?;
+    let name = machine_of(raw.pods.get(&place.pod)?)?;
+    let message = format!(
+        "{node} is not replaced in place, because its machine {name} is cordoned; uncordon it, \
+         or use {REPLACE_ANNOTATION}"
+    );
+    is_cordoned(reader, &name).await.then_some(Notice { reason: NO_PLACE, message })
+}
+
+/// Records, tries and gives up successors. A trial that fails is reported, and stops no repair.
+pub(crate) async fn place_successors(
+    cluster: &mut Cluster,
+    memory: &mut Memory,
+    reader: &Reader,
+    writer: &mut Writer,
+    raw: &RawObservation,
+) -> Result<(), PodsError> {
+    if raw.members.known().is_none() {
+        return Ok(());
+    }
+    let status = with_present_successors(cluster, raw, random)?;
+    memory.cache.needs_pruning |= status.places != cluster.status().places;
+    if writer.write_status(cluster, status).await?.is_some() {
+        return Ok(());
+    }
+    memory.problems.unplaced_successor = None;
+    if !cluster.has_successors() && !memory.cache.needs_pruning {
+        return Ok(());
+    }
+    let trials = format!("{TRIAL_LABEL}={}", cluster.names.cluster);
+    let pods = reader.list_owned::<Pod>(cluster, &trials, "list pods").await?;
+    let problems = &mut memory.problems;
+    for action in plan_trials(cluster, raw, &pods) {
+        match action {
+            TrialAction::Begin { node, next } => {
+                if let Err(error) = begin_trial(cluster, reader, writer, &node, &next, raw).await {
+                    let why = error
+                        .rejection_message()
+                        .map_or_else(|| error.to_string(), ToOwned::to_owned);
+                    problems.unplaced_successor = Some((node, why));
+                }
+            }
+            TrialAction::Delete(pod) => writer.delete_pod(cluster, pod).await?,
+            TrialAction::Accept { node, machine, is_same_machine } => {
+                if is_same_machine {
+                    problems.notice = Some(same_machine_notice(&node, machine.as_deref()));
+                }
+                let mut status = cluster.status().clone();
+                if let Some(next) =
+                    status.places.get_mut(&node).and_then(|it| it.successor.as_mut())
+                {
+                    (next.machine, next.tried_at) = (machine, Some(raw.now));
+                }
+                writer.write_status(cluster, status).await?;
+            }
+            TrialAction::Report { node, why } => problems.unplaced_successor = Some((node, why)),
+        }
+    }
+    Ok(())
+}
+
+async fn begin_trial(
+    cluster: &Cluster,
+    reader: &Reader,
+    writer: &mut Writer,
+    node: &NodeName,
+    next: &Successor,
+    raw: &RawObservation,
+) -> Result<(), PodsError> {
+    let (token, founding) = (cluster.cluster_token(), cluster.status().founding.as_ref());
+    if let Some(mut claim) =
+        cluster.builder().volume_claim(node, &next.place(), &token, founding)?
+    {
+        claim.labels_mut().insert(TRIAL_LABEL.to_owned(), cluster.names.cluster.clone());
+        create_volume(cluster, reader, writer, &claim, raw).await?;
+    }
+    let pod = cluster.builder().trial_pod(node, next)?;
+    writer.create_pod_if_absent(cluster, &pod, "create a trial pod").await.map(drop)
+}
+
+fn same_machine_notice(node: &NodeName, machine: Option<&str>) -> Notice {
+    let message = format!(
+        "the next member of {node} stays on {}, because no other machine suits it better; \
+         to leave that machine, cordon it and ask again",
+        machine.unwrap_or_default()
+    );
+    Notice { reason: "SameMachine", message }
+}
