@@ -19,9 +19,12 @@ nextest = sh scripts/list-skips.sh cargo nextest run --locked
 # All test programs are named, because plain cargo leaves out those that need etcd or root.
 names = $(notdir $(patsubst %/main.rs,%,$(wildcard tests/*/main.rs crates/*/tests/*/main.rs)))
 programs = --lib $(addprefix --test=,$(filter-out e2e simulation walk,$(names)))
+# The fuzz targets are part of both runs of clippy. In a run of their own, their features would have
+# the engine and all that depends on it checked a second time.
+with_fuzz = --workspace --features quorate-fuzz/targets
 # `--all-targets` leaves out the same programs, and ignores names that are given with it.
-clippy = cargo clippy --locked $(1) --all-targets -- -D warnings && \
-	cargo clippy --locked $(1) $(addprefix --test=,$(filter-out simulation,$(names))) -- -D warnings
+clippy = cargo clippy --locked $(with_fuzz) $(1) --all-targets -- -D warnings && \
+	cargo clippy --locked $(with_fuzz) $(1) $(addprefix --test=,$(filter-out simulation,$(names))) -- -D warnings
 # The simulation and the walk only compute, so their own crates are optimised.
 optimised = $(cargo_test) --config .config/optimised.toml --features quorate-engine/simulation
 stages = sh scripts/stages.sh

@@ -12,35 +12,35 @@ export PATH
 
 seconds=$1
 shift
-# The build options, for the run and for the command that repeats a finding. The code has no unsafe
-# parts, so no sanitizer is needed, and the targets themselves limit the size of an allocation.
-toolchain=${FUZZ_TOOLCHAIN:-nightly}
-how="--fuzz-dir fuzz --sanitizer none --debug-assertions"
-
-if ! cargo fuzz --version >/dev/null 2>&1; then
-    echo "fuzz: installing cargo-fuzz; it compiles for some minutes"
-    cargo install --locked cargo-fuzz
-fi
-
+all=$(basename -s .rs fuzz/fuzz_targets/*.rs | paste -sd ' ')
 # shellcheck disable=SC2086 # names, one a word
-[ $# -gt 0 ] || set -- $(cargo "+$toolchain" fuzz list --fuzz-dir fuzz)
+[ $# -gt 0 ] || set -- $all
 for target; do
     [ -f "fuzz/fuzz_targets/$target.rs" ] || {
-        echo "fuzz: there is no target $target; there are: $(cargo "+$toolchain" fuzz list --fuzz-dir fuzz | tr '\n' ' ')" >&2
+        echo "fuzz: there is no target $target; there are: $all" >&2
         exit 2
     }
 done
+
+# libFuzzer is guided by these counters of LLVM. The code has no unsafe parts, so no sanitizer is
+# needed, and the targets themselves limit the size of an allocation.
+RUSTFLAGS=-Cpasses=sancov-module
+for option in level=4 inline-8bit-counters pc-table trace-compares; do
+    RUSTFLAGS="$RUSTFLAGS -Cllvm-args=-sanitizer-coverage-$option"
+done
+export RUSTFLAGS
+# If the platform is named, build scripts and macros do not get the flags, with which they cannot be linked.
+host=$(rustc --print host-tuple)
+programs=${CARGO_TARGET_DIR:-target}/$host/fuzz/examples
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 found=
 for target; do
-    # shellcheck disable=SC2086 # flags
-    cargo "+$toolchain" fuzz build $how "$target"
-    mkdir -p "fuzz/corpus/$target"
+    cargo build --locked --package quorate-fuzz --features libfuzzer --profile fuzz --target "$host" --example "$target"
+    mkdir -p "fuzz/corpus/$target" "fuzz/artifacts/$target"
     echo "fuzz: $target for $seconds seconds"
-    # shellcheck disable=SC2086 # flags
-    if cargo "+$toolchain" fuzz run $how "$target" "fuzz/corpus/$target" "fuzz/seeds/$target" -- \
+    if "$programs/$target" "fuzz/corpus/$target" "fuzz/seeds/$target" -artifact_prefix="fuzz/artifacts/$target/" \
         -max_total_time="$seconds" -max_len=16384 -timeout=20 -rss_limit_mb=2048 >"$log" 2>&1; then
         coverage=$(sed -n 's/.* \(cov: [0-9]*\) .*/\1/p' "$log" | tail -n 1)
         echo "fuzz: $target: $(grep '^Done ' "$log"), $coverage"
@@ -51,7 +51,7 @@ for target; do
     input=$(sed -n 's|.*Test unit written to .*\(fuzz/artifacts/.*\)|\1|p' "$log" | tail -n 1)
     if [ -n "$input" ]; then
         echo "fuzz: $target: the input is $input; to repeat it:" >&2
-        echo "    cargo +$toolchain fuzz run $how $target $input" >&2
+        echo "    $programs/$target $input" >&2
     else
         echo "fuzz: $target did not run to its end, and left no input" >&2
     fi

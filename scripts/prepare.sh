@@ -4,9 +4,8 @@
 # cargo-nextest and Debian's etcd and etcdctl, and for root the tools that partition a network.
 #
 # The argument limits this: `build` installs only the tools for building, `image` those for a static
-# binary, `clients`, `monitoring` and `stores` those for these targets, and `fuzz` a C++ compiler
-# and a nightly Rust. Prints one line for each thing that it installs, and nothing if nothing is
-# missing.
+# binary, `clients`, `monitoring` and `stores` those for these targets, and `fuzz` a C++ compiler.
+# Prints one line for each thing that it installs, and nothing if nothing is missing.
 set -eu
 cd "$(dirname "$0")/.."
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
@@ -177,13 +176,4 @@ if [ "${1:-all}" = all ] && ! has_nextest; then
         quietly cargo install --locked --debug --root "$tools" --version "$nextest" cargo-nextest ||
             die "cargo-nextest could not be installed." "Put $nextest or later on PATH (https://nexte.st)."
     fi
-fi
-if [ "${1:-all}" = fuzz ]; then
-    nightly=${FUZZ_TOOLCHAIN:-nightly}
-    have rustup || die "Rust's $nightly is missing, and there is no rustup to install it." \
-        "Install Rust through https://rustup.rs."
-    rustup which --toolchain "$nightly" cargo >/dev/null 2>&1 || {
-        say "installing Rust $nightly (rustup)"
-        quietly rustup toolchain install "$nightly" --profile minimal || die "rustup could not install it."
-    }
 fi

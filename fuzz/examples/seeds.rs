@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use libfuzzer_sys as _; // an instrumented build calls functions of this crate
 use quorate_cluster::ClusterId;
 use quorate_cluster::Incarnation;
 use quorate_cluster::MemberId;
+use quorate_cluster::render;
 use quorate_engine::apply::Command;
 use quorate_engine::apply::ConfiguredMember;
 use quorate_engine::apply::MemberAttributes;
@@ -27,13 +27,12 @@ use quorate_engine::raft::fuzzing::SnapshotState;
 use quorate_engine::raft::fuzzing::WireFormat;
 use quorate_engine::transport::frame;
 use quorate_engine::transport::frame::FrameKind;
+use quorate_fuzz::input::with_length_prefix;
 use quorate_io::proto::etcdserverpb::AlarmRequest;
 use quorate_io::proto::etcdserverpb::CompactionRequest;
 use quorate_io::proto::etcdserverpb::DeleteRangeRequest;
 use quorate_io::proto::etcdserverpb::LeaseGrantRequest;
 use quorate_io::proto::etcdserverpb::PutRequest;
-use quorate_cluster::render;
-use quorate_fuzz::input::with_length_prefix;
 
 fn main() {
     write_authority_seeds();

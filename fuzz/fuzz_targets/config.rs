@@ -10,10 +10,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_node::embedded;
-use quorate_node::settings;
 use quorate_cluster::render;
 use quorate_cluster::render::NodeConfig;
+use quorate_node::embedded;
+use quorate_node::settings;
 
 fuzz_target!(|data: &[u8]| {
     let Some((form, text)) = data.split_first() else { return };

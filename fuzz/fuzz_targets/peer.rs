@@ -15,12 +15,12 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use libfuzzer_sys::fuzz_target;
 use quorate_engine::raft::fuzzing::WireFormat;
+use quorate_engine::transport::Handshake;
+use quorate_engine::transport::Refusal;
 use quorate_engine::transport::frame;
 use quorate_engine::transport::frame::Frame;
 use quorate_engine::transport::frame::FrameError;
 use quorate_engine::transport::frame::HEADER_BYTES;
-use quorate_engine::transport::Handshake;
-use quorate_engine::transport::Refusal;
 use quorate_fuzz::input::Input;
 use quorate_fuzz::log::u32_at;
 

@@ -10,17 +10,17 @@
 use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
+use quorate_cluster::Wanted;
+use quorate_cluster::WantedNode;
+use quorate_cluster::render;
+use quorate_cluster::render::RenderError;
+use quorate_cluster::render::node_config;
 use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::spec::NodePorts;
 use quorate_cluster::spec::SpecError;
 use quorate_cluster::spec::parse_cluster_file;
 use quorate_cluster::spec::parse_saved_spec;
 use quorate_cluster::text::decode_text;
-use quorate_cluster::Wanted;
-use quorate_cluster::WantedNode;
-use quorate_cluster::render;
-use quorate_cluster::render::RenderError;
-use quorate_cluster::render::node_config;
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(text) = decode_text(bytes) else { return };

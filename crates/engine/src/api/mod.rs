@@ -39,7 +39,7 @@ mod usage;
 pub mod watch;
 
 pub use auth::{AuthOptions, Jwt, JwtSettings};
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub use client_stream::fuzzing;
 pub use grpc::status::to_grpc_go_error;
 pub use metrics::Metrics;

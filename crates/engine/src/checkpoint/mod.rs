@@ -48,7 +48,7 @@ pub use self::memory::MemoryCheckpoint;
 pub(crate) use self::page_cache::without_waiting;
 pub use self::segments::Block;
 pub(crate) use self::segments::BlockEncoder;
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub use self::segments::fuzz_segment;
 #[cfg(feature = "simulation")]
 use self::simulated::Catalog;

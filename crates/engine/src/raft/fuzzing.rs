@@ -13,7 +13,7 @@ use super::snapshot::outgoing::{
 };
 use crate::apply::State;
 use crate::checkpoint::{Batch, Checkpoint, MemoryCheckpoint};
-use crate::mvcc::{KeyValueHash, RecordSource};
+use crate::mvcc::{KeyValueHash, RecordSource, Revision};
 
 /// The encodings that raft reads. The fuzz corpus uses their names for its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl SnapshotState {
     pub fn to_messages(&self, records_per_chunk: usize) -> Option<SnapshotMessages> {
         let mut records = Vec::new();
         let all = self.state.kv.scan(0).ok()?;
-        all.for_each_from(Default::default(), &mut |it| {
+        all.for_each_from(Revision::default(), &mut |it| {
             records.push(it.to_record());
             std::ops::ControlFlow::Continue(())
         })

@@ -43,7 +43,7 @@ mod applied_state;
 mod applier;
 mod config;
 mod exit;
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod member;
 mod metrics;

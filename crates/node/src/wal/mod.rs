@@ -46,7 +46,7 @@ pub use self::request::{Change, Sender};
 pub use self::restored::{RestoredMember, read_restored_members};
 pub use self::summary::{LogSummary, RaftRole, newest_snapshot_path, summarize};
 pub use self::tail::LogTail;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub use self::tail::read_records_as_log;
 
 /// The member that writes a log, as recorded at the beginning of each segment.

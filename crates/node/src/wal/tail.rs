@@ -191,7 +191,7 @@ impl Scan {
 }
 
 /// Reads any records as a log, with correct checksums, for the fuzz target `etcd_log`.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 #[allow(clippy::type_complexity, reason = "only tests would use a name for it")]
 pub fn read_records_as_log(

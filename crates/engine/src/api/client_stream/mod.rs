@@ -13,7 +13,7 @@
 
 mod authority_filter;
 mod eof_delay;
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod hpack;
 

@@ -215,7 +215,7 @@ pub(super) fn decode_frames(
 /// # Panics
 ///
 /// If a record is not read as it was written, or is accepted for another revision.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 #[allow(unreachable_pub, reason = "it is exported only for fuzzing")]
 pub fn fuzz_segment(bytes: &[u8]) {
     let (at, mut buffer, mut value) = (Revision::first_of(2), Vec::new(), Vec::new());

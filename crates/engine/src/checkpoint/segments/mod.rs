@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub use self::block::Block;
 pub(crate) use self::block::BlockEncoder;
 pub(super) use self::format::StoredRecord;
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub use self::format::fuzz_segment;
 pub(crate) use self::salvaged::SalvagedRecords;
 pub(crate) use self::sampling::SamplingEncoder;

@@ -295,7 +295,7 @@ impl SnapshotBegin {
 }
 
 impl SnapshotChunk {
-    #[cfg(any(fuzzing, all(test, not(feature = "simulation"))))]
+    #[cfg(any(feature = "fuzzing", all(test, not(feature = "simulation"))))]
     pub(crate) fn encode(id: LogId, records: &[Record]) -> Bytes {
         let mut chunk = ChunkEncoder::new(id);
         for record in records {
