@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
+.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build prepare-lint lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
 
 # Where cargo puts the binary.
 OUT = $(or $(CARGO_TARGET_DIR),target)
@@ -98,8 +98,12 @@ prepare:
 prepare-build:
 	@sh scripts/prepare.sh build
 
-lint: prepare
+prepare-lint:
+	@sh scripts/prepare.sh lint $$(sh scripts/lint-others.sh languages)
+
+lint: prepare prepare-lint
 	cargo fmt --check
+	sh scripts/lint-others.sh check
 	$(call clippy)
 	cargo clippy --locked --features quorate-engine/simulation --test simulation -- -D warnings
 	RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --lib --examples
@@ -107,8 +111,9 @@ lint: prepare
 	@sh scripts/check-agree.sh
 	@sh scripts/check-context.sh
 
-fix: prepare ## Format the code, and apply what the lints suggest
+fix: prepare prepare-lint ## Format the code, and apply what the lints suggest
 	cargo fmt
+	sh scripts/lint-others.sh fix
 	$(call clippy,--fix --allow-dirty --allow-staged)
 
 quick-test: prepare
@@ -130,8 +135,9 @@ repeated_on_etcd = (binary(hosts) + binary(scenarios)) & test(/::etcd$$/) - test
 long-tests: prepare
 	$(nextest) $(programs) --profile short --ignore-default-filter -E 'not default() - ($(repeated_on_etcd))'
 
-# What only computes runs at the lowest priority, beside the tests that wait for real clusters.
-verify-rest: prepare
+# What only computes runs at the lowest priority, beside the tests that wait for real clusters. The linters
+# are installed before, because sudo cannot ask for a password from there.
+verify-rest: prepare prepare-lint
 	@sh scripts/list-skips.sh sh scripts/beside.sh "$(stages) lint simulate walk" $(stages) long-tests smoke
 
 tests: test

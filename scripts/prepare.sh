@@ -5,6 +5,7 @@
 #
 # The argument limits this: `build` installs only the tools for building, `image` those for a static
 # binary, `clients`, `monitoring` and `stores` those for these targets, and `fuzz` a C++ compiler.
+# `lint LANGUAGE...` installs the linters for these of shell, python, go and javascript.
 # Prints one line for each thing that it installs, and nothing if nothing is missing.
 set -eu
 cd "$(dirname "$0")/.."
@@ -29,9 +30,11 @@ die() {
 have() { command -v "$1" >/dev/null 2>&1; }
 
 case ${1:-all} in
-all | build | image | clients | monitoring | stores | fuzz) ;;
-*) die "there is no part $1" "Name none, or one of build, image, clients, monitoring, stores and fuzz." ;;
+all | build | image | clients | monitoring | stores | fuzz | lint) ;;
+*) die "there is no part $1" "Name none, or one of build, image, clients, monitoring, stores, fuzz and lint." ;;
 esac
+arguments=" $* "
+lints() { case $arguments in " lint"*" $1 "*) true ;; *) false ;; esac; }
 
 # Runs a command and prints its output only if it fails.
 quietly() { "$@" >"$log" 2>&1 </dev/null || { cat "$log" >&2; return 1; }; }
@@ -87,6 +90,10 @@ if [ "${1:-all}" = monitoring ]; then
         /usr/bin/python3 -c "import $module" 2>/dev/null || want "python3-$module"
     done
 fi
+if lints shell; then have shellcheck || want shellcheck; fi
+if lints python; then python3 -c 'import ensurepip' 2>/dev/null || want python3-venv; fi
+if lints go; then have go || [ -x /usr/local/go/bin/go ] || want golang-go; fi
+if lints javascript; then have npm || want npm; fi
 if [ "${1:-all}" = all ]; then
     have etcd || want etcd-server
     have etcdctl || want etcd-client
@@ -176,4 +183,32 @@ if [ "${1:-all}" = all ] && ! has_nextest; then
         quietly cargo install --locked --debug --root "$tools" --version "$nextest" cargo-nextest ||
             die "cargo-nextest could not be installed." "Put $nextest or later on PATH (https://nexte.st)."
     fi
+fi
+
+# The linters that Debian lacks go below the target directory too. The copy of the requirements shows
+# that they are installed.
+requirements=.config/lint/requirements.txt
+if lints python && ! cmp -s $requirements "$tools/python/requirements.txt"; then
+    say "installing ruff and mypy into $tools/python"
+    quietly python3 -m venv --clear "$tools/python" || die "Python could not create a virtual environment."
+    quietly "$tools/python/bin/pip" install --only-binary :all: --requirement $requirements ||
+        die "pip could not install $requirements."
+    mkdir -p "$tools/bin"
+    ln -sf ../python/bin/ruff ../python/bin/mypy "$tools/bin/"
+    cp $requirements "$tools/python/"
+fi
+
+biome=2.6.12
+if lints javascript && [ "$(biome --version 2>/dev/null)" != "Version: $biome" ]; then
+    say "installing Biome $biome into $tools/biome"
+    quietly npm install --prefix "$tools/biome" --ignore-scripts --no-audit --no-fund "@biomejs/biome@$biome" ||
+        die "npm could not install Biome."
+    mkdir -p "$tools/bin"
+    ln -sf ../biome/node_modules/.bin/biome "$tools/bin/"
+fi
+
+# From 1.21 on, Go itself fetches the release that a go.mod names.
+if lints go; then
+    go_version=$(PATH="$PATH:/usr/local/go/bin" go env GOVERSION)
+    at_least "${go_version#go}" 1.21 || die "$go_version is too old for go vet." "Put Go 1.21 or later on PATH."
 fi
