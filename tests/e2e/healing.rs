@@ -46,7 +46,6 @@ async fn a_wiped_data_dir_is_replaced_by_a_new_member_on_the_same_volume() {
             it.bed.wipe_data(&machine, &path);
             it.replaced(&member).await;
             it.reached("data wiped to three voters", begun, seconds(20));
-            it.first_act(begun, &["Replacing"]);
             assert_eq!(it.member(&node).await.volume, member.volume, "the volume lives on");
             it.writer().none_failed("data wiped").await;
         }
@@ -65,7 +64,6 @@ async fn a_deleted_volume_is_replaced_by_a_new_member_on_another() {
             it.delete_pod(&pod).await;
             it.replaced(&member).await;
             it.reached("volume deleted to three voters", begun, seconds(30));
-            it.first_act(begun, &["Replacing"]);
             let again = it.member(&node).await;
             assert_ne!((again.pod, again.volume), (member.pod, member.volume));
             it.writer().none_failed("a volume deleted").await;

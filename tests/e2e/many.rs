@@ -50,6 +50,8 @@ async fn ten_clusters_at_once_become_ready_and_then_cost_nothing() {
             let written = audit.writes(&it.namespace);
             println!("  writes in {quiet} s, by the audit log: {}", written.len());
             assert!(written.is_empty(), "a quiet cluster costs no write: {written:#?}");
+        } else {
+            quorate_testkit::skip("the writes of an idle operator: there is no audit log");
         }
         println!(
             "  operator with ten clusters: {memory:.0} MiB (< 40), {:.2} % of a core (< 1)",

@@ -439,18 +439,6 @@ impl Scenario {
         assert!(took < goal * 6, "{what} took {took:.1?}, which should be {goal:?}");
     }
 
-    /// Prints how long the first of these words of the story took.
-    pub(crate) fn first_act(&self, since: Instant, words: &[&str]) {
-        let first = words.iter().filter_map(|word| self.watch.first(since, word)).min();
-        match first {
-            Some(at) => println!(
-                "  broken to first act: {:.1} s (< 3 s)",
-                at.duration_since(since).as_secs_f64()
-            ),
-            None => println!("  broken to first act: not seen among {words:?}"),
-        }
-    }
-
     /// Deletes a pod, as a person would.
     pub(crate) async fn delete_pod(&self, pod: &Pod) {
         self.watch.by_test(pod.uid());

@@ -165,6 +165,7 @@ fn cost_of_opening_100_000_keys() {
     );
     let main = checkpoint.last_revision().unwrap().main;
     let store = Store::open(checkpoint, main, 0).unwrap();
+    assert_eq!(store.key_count(), 100_000);
     println!(
         "and {} keys indexed after {:?} in all: memory {} more",
         store.key_count(),
@@ -191,6 +192,7 @@ fn cost_of_the_index_per_key() {
                 store.mark_written(store.revision(), 0);
             }
         }
+        assert_eq!(store.key_count() as u64, KEYS);
         let bytes = (resident() - before) / KEYS;
         println!("{} revisions a key of {} bytes: {bytes} bytes", overwrites + 1, key(0).len());
         std::mem::forget(store);
