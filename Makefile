@@ -13,6 +13,8 @@ OUT = $(or $(CARGO_TARGET_DIR),target)
 export PATH := $(abspath $(OUT))/tools/bin:$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
 
 cargo_test = cargo test --locked
+# The same for tests that are selected by name. It fails if there is none.
+named_tests = sh scripts/cargo-test.sh
 # .config/nextest.toml has the tiers, and says how many tests run at once. To nextest, a test that skips
 # itself has passed, so those are listed afterwards.
 nextest = sh scripts/list-skips.sh cargo nextest run --locked
@@ -179,7 +181,7 @@ monitoring: prepare
 stores: prepare
 	@sh scripts/prepare.sh stores
 	@QUORATE_TEST_STORES=$$(sh scripts/stores.sh) && export QUORATE_TEST_STORES && \
-		$(cargo_test) --test node -- --ignored backups::stores::$(ARGS)
+		$(named_tests) --test node -- --ignored backups::stores::$(ARGS)
 
 oldest-kubernetes: prepare
 	@sh scripts/oldest-kubernetes.sh
@@ -194,8 +196,8 @@ bench-kube:
 	@exec sh scripts/bench-kube.sh $(ARGS)
 
 measure: prepare
-	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
-	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test hosts --test scenarios -- --ignored --nocapture figures::
+	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
+	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test hosts --test scenarios -- --ignored --nocapture figures::
 	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
 
 torture:

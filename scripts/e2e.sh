@@ -53,6 +53,6 @@ if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
     export QUORATE_E2E_ARCHIVES
 fi
 
-e2e() { cargo test --locked --test e2e -- --nocapture --test-threads="${QUORATE_E2E_THREADS:-1}" "$@"; }
+e2e() { sh scripts/cargo-test.sh --test e2e -- --nocapture --test-threads="${QUORATE_E2E_THREADS:-1}" "$@"; }
 e2e "$@"
 if [ $# = 0 ]; then e2e --ignored nothing_was_refused; fi

@@ -46,6 +46,10 @@ count() { wc -l <"$found/mutants.out/$1.txt"; }
 
 judge "$@" --timeout 30 -- --test=plan
 seeded=$(($(count caught) + $(count timeout) + $(count missed)))
+if [ "$seeded" = 0 ]; then
+    echo "mutants: no fault was seeded; check the arguments, and the paths in .cargo/mutants.toml" >&2
+    exit 1
+fi
 hung=$(count timeout)
 echo "mutants: the stories let $(count missed) of $seeded live; the walk judges those"
 cp "$found/mutants.out/missed.txt" "$found/lived"

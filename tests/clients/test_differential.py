@@ -17,4 +17,10 @@ def test_quorate_agrees_with(release):
     command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test", *tests]
     programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
     programs["QUORATE_TEST_BINARY"] = os.environ["QUORATE"]
+
+    # The test program succeeds even if a name selects nothing.
+    listed = subprocess.check_output([*command, "--list"], text=True)
+    for name in tests:
+        assert name in listed
+
     subprocess.run(command, env=os.environ | programs | {"SYNC_STEP": "1"}, check=True)
