@@ -199,6 +199,7 @@ measure: prepare
 	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
 	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test hosts --test scenarios -- --ignored --nocapture figures::
 	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
+	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh many::ten_clusters
 
 torture:
 	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios
