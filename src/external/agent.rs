@@ -6,33 +6,29 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::{Client, TimeLimit};
-use quorate_cluster::backup::job::ClusterName;
-use quorate_cluster::rollout::RolloutRecord;
-use quorate_cluster::spec::{AuthSpec, ClusterSpec, EtcdCluster, check_same_cluster};
 use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
+use quorate_cluster::backup::job::ClusterName;
+use quorate_cluster::spec::{ClusterSpec, EtcdCluster, check_same_cluster};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_node::upstream::replaced_database::keep_durable;
-use quorate_plan::report::external::Contact;
-use quorate_plan::report::{self, Facts};
-use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, WaitReason};
-use quorate_reconcile::auth::Passwords;
-use quorate_reconcile::membership::not_now;
+use quorate_plan::report::{Facts, self};
+use quorate_plan::report::external::Contact;
+use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_care_turn};
 use quorate_reconcile::metrics::Metrics;
-use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_turn};
 use tokio::task::JoinSet;
 
+use crate::hosts::install::BackupKey;
+use crate::local::{BadInput, Engine, LastStatus, LocalExecutor, RunError, last_spec};
+use crate::local::cluster_file::{SpecSource, self};
+use crate::local::home::{ClusterHome, RecordFile};
+use crate::local::run::{Emit, End, Event, Platform, Run, write_home_hint};
+use super::{Observation, Observer};
 use super::agents::{Page, PageServer};
 use super::home::{LastMembers, backup_job_command, is_care_home};
 use super::observer::Purpose;
 use super::succession::Successor;
-use super::{Observation, Observer};
-use crate::hosts::install::BackupKey;
-use crate::local::cluster_file::{self, SpecSource};
-use crate::local::home::{ClusterHome, RecordFile};
-use crate::local::run::{Emit, End, Event, Platform, Run, write_home_hint};
-use crate::local::{BadInput, Engine, LastStatus, LocalExecutor, RunError, last_spec};
 
 /// The pause between two turns. It is longer than elsewhere, because no repair waits for them.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
@@ -241,7 +237,7 @@ impl Platform for Agent {
             file_problem,
             statuses,
         };
-        let turn = Box::pin(take_turn(&mut turn)).await?;
+        let turn = Box::pin(take_care_turn(&mut turn)).await?;
         *is_refused = matches!(turn.seen.members, ReadResult::Refused(_));
         Ok(turn)
     }
@@ -309,7 +305,6 @@ impl Executor for CareTurn<'_> {
             client_urls,
             lease: None,
             history: &mut self.observer.history,
-            auth: &mut self.local.auth,
         }
     }
 
@@ -342,10 +337,6 @@ impl Executor for CareTurn<'_> {
     /// While the upkeep waits, not even the calls are made that would prepare it.
     fn is_in_charge(&self, _: &Observation, step: &Step) -> bool {
         self.observer.does_upkeep() && !matches!(step, Step::Wait { .. })
-    }
-
-    async fn change_nodes(&mut self, _: &Observation, _: &Step) -> Result<Outcome, RunError> {
-        Ok(not_now("the members are external"))
     }
 
     async fn run_backup_job(&mut self, seen: &Observation) -> Result<(), RunError> {
@@ -415,51 +406,5 @@ impl Executor for CareTurn<'_> {
         // The leader is left out, so that an election writes nothing to a disk that etcd may share.
         let list = roster.list.clone().map(|it| MemberList { leader: None, ..it });
         Ok(self.home.update_status(Some(&LastMembers { list }))?)
-    }
-
-    // External members have no recovery, no record, no users and no stages of TLS that Quorate keeps.
-
-    async fn recover(&mut self, _: &Observation, _: &Step) -> Result<bool, RunError> {
-        Ok(false)
-    }
-
-    async fn prepare(&mut self, _: &Observation, _: &Step) -> Result<Option<Outcome>, RunError> {
-        Ok(None)
-    }
-
-    fn find_refusal(&self, _: &Observation, _: &Step) -> Option<Outcome> {
-        None
-    }
-
-    async fn record(&mut self, _: &Observation, _: &Step) -> Result<Option<Outcome>, RunError> {
-        Ok(None)
-    }
-
-    async fn record_verdict(&mut self, _: &Observation, _: RolloutRecord) -> Result<(), RunError> {
-        Ok(())
-    }
-
-    fn recorded_security(&self) -> Result<SecurityProgress, RunError> {
-        Ok(SecurityProgress::default())
-    }
-
-    async fn read_passwords(&self, _: &AuthSpec) -> Option<Passwords> {
-        None
-    }
-
-    fn can_move_tls(&self, _: &Observation) -> bool {
-        false
-    }
-
-    async fn record_security(
-        &mut self,
-        _: &Observation,
-        _: SecurityProgress,
-    ) -> Result<Option<Outcome>, RunError> {
-        Ok(None)
-    }
-
-    async fn prune(&mut self, _: &Observation, _: StatusWrite) -> Result<(), RunError> {
-        Ok(())
     }
 }

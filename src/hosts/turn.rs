@@ -9,9 +9,11 @@ use quorate_plan::hosts::FoundingStep;
 use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, WaitReason};
-use quorate_reconcile::auth::Passwords;
+use quorate_reconcile::auth::{AuthReconciler, Passwords};
 use quorate_reconcile::membership::{Lease, record_removal};
-use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, TurnError};
+use quorate_reconcile::{
+    Executor, Failures, Members, Nodes, Outcome, Recovery, Security, StatusWrite, Turn, TurnError,
+};
 
 use super::act::permit_of_lead_agent;
 use super::takeover::takeover_step;
@@ -46,7 +48,6 @@ impl Executor for Agent {
                 quorum_read_ms: survey.quorum_read_ms,
             }),
             history: &mut self.observer.interpreter.history,
-            auth: &mut self.local.auth,
         }
     }
 
@@ -68,10 +69,6 @@ impl Executor for Agent {
         self.next_step(seen)
     }
 
-    async fn recover(&mut self, seen: &HostObservation, _: &Step) -> Result<bool, HostError> {
-        self.take_part_in_recovery(seen).await
-    }
-
     /// A new spec needs a quorum and a lead agent.
     fn overrides_pause(&self, seen: &HostObservation, step: &Step) -> bool {
         seen.survey.members.known().is_none()
@@ -80,6 +77,55 @@ impl Executor for Agent {
             || matches!(step, Step::Wait { what: WaitReason::Agents(_), .. })
     }
 
+    /// A distant lead agent shows its permit for only a part of each of its turns. Another look for it costs
+    /// less than another turn, with its proofs.
+    async fn observe(&mut self) -> Result<HostObservation, HostError> {
+        let mut seen = self.observe_hosts().await?;
+        for _ in 1..MAX_LOOKS_FOR_PERMIT {
+            if self.permitted_member.is_none_or(|it| permit_of_lead_agent(&seen.survey) == Some(it))
+            {
+                break;
+            }
+            seen = self.observe_hosts().await?;
+        }
+        Ok(seen)
+    }
+
+    fn is_in_charge(&self, seen: &HostObservation, _: &Step) -> bool {
+        seen.survey.leading_term().is_some()
+            && seen.is_spec_committed
+            && !self.observer.spec().is_releasing
+    }
+
+    async fn run_backup_job(&mut self, seen: &HostObservation) -> Result<(), HostError> {
+        self.run_job_and_report(seen).await
+    }
+
+    fn facts(&self, seen: &HostObservation) -> Facts {
+        let facts = self.observer.facts(seen, self.file_problem.as_deref());
+        Facts { services: self.services.status.clone(), ..facts }
+    }
+
+    async fn publish(
+        &mut self,
+        seen: HostObservation,
+        turn: &Turn,
+        _: StatusWrite,
+    ) -> Result<(), HostError> {
+        self.last_step = match &turn.outcome {
+            Outcome::Done => turn.step.to_string(),
+            Outcome::NotNow(why) => format!("{}: not now, {why}", turn.step),
+        };
+        let recorded = self.observer.home.record_superseded(&turn.report);
+
+        self.events.extend(self.local.take_warnings());
+        self.last_observation = Some(seen);
+        self.publish_page();
+        Ok(recorded?)
+    }
+}
+
+impl Nodes for Agent {
     /// The agents confirm a founding by their pages, and not by a second observation (safety 28).
     async fn prepare(
         &mut self,
@@ -101,20 +147,6 @@ impl Executor for Agent {
     fn find_refusal(&self, seen: &HostObservation, step: &Step) -> Option<Outcome> {
         self.refuse_restart_for_certificates(&seen.survey, step)
             .or_else(|| self.authorize(seen, step).err())
-    }
-
-    /// A distant lead agent shows its permit for only a part of each of its turns. Another look for it costs
-    /// less than another turn, with its proofs.
-    async fn observe(&mut self) -> Result<HostObservation, HostError> {
-        let mut seen = self.observe_hosts().await?;
-        for _ in 1..MAX_LOOKS_FOR_PERMIT {
-            if self.permitted_member.is_none_or(|it| permit_of_lead_agent(&seen.survey) == Some(it))
-            {
-                break;
-            }
-            seen = self.observe_hosts().await?;
-        }
-        Ok(seen)
     }
 
     async fn record(
@@ -144,12 +176,6 @@ impl Executor for Agent {
         self.perform(seen, step).await
     }
 
-    fn is_in_charge(&self, seen: &HostObservation, _: &Step) -> bool {
-        seen.survey.leading_term().is_some()
-            && seen.is_spec_committed
-            && !self.observer.spec().is_releasing
-    }
-
     async fn record_verdict(
         &mut self,
         seen: &HostObservation,
@@ -158,6 +184,13 @@ impl Executor for Agent {
         self.record_progress(&seen.survey, |it| it.rollout = verdict)
     }
 
+    async fn prune(&mut self, seen: &HostObservation, _: StatusWrite) -> Result<(), HostError> {
+        let wanted = self.wanted_for_own_nodes(&seen.survey);
+        Ok(self.local.prune_set_asides(&wanted, &seen.observed)?)
+    }
+}
+
+impl Security for Agent {
     fn recorded_security(&self) -> Result<SecurityProgress, HostError> {
         let it = self.observer.progress();
         Ok(SecurityProgress { tls: it.tls(), is_held_for_auth: it.is_held_for_auth, auth: it.auth })
@@ -165,6 +198,10 @@ impl Executor for Agent {
 
     async fn read_passwords(&self, auth: &AuthSpec) -> Option<Passwords> {
         Some(read_passwords(auth))
+    }
+
+    fn auth_reconciler(&mut self) -> &mut AuthReconciler {
+        &mut self.local.auth
     }
 
     fn can_move_tls(&self, seen: &HostObservation) -> bool {
@@ -182,36 +219,10 @@ impl Executor for Agent {
         })?;
         Ok(None)
     }
+}
 
-    async fn run_backup_job(&mut self, seen: &HostObservation) -> Result<(), HostError> {
-        self.run_job_and_report(seen).await
-    }
-
-    async fn prune(&mut self, seen: &HostObservation, _: StatusWrite) -> Result<(), HostError> {
-        let wanted = self.wanted_for_own_nodes(&seen.survey);
-        Ok(self.local.prune_set_asides(&wanted, &seen.observed)?)
-    }
-
-    fn facts(&self, seen: &HostObservation) -> Facts {
-        let facts = self.observer.facts(seen, self.file_problem.as_deref());
-        Facts { services: self.services.status.clone(), ..facts }
-    }
-
-    async fn publish(
-        &mut self,
-        seen: HostObservation,
-        turn: &Turn,
-        _: StatusWrite,
-    ) -> Result<(), HostError> {
-        self.last_step = match &turn.outcome {
-            Outcome::Done => turn.step.to_string(),
-            Outcome::NotNow(why) => format!("{}: not now, {why}", turn.step),
-        };
-        let recorded = self.observer.home.record_superseded(&turn.report);
-
-        self.events.extend(self.local.take_warnings());
-        self.last_observation = Some(seen);
-        self.publish_page();
-        Ok(recorded?)
+impl Recovery for Agent {
+    async fn recover(&mut self, seen: &HostObservation, _: &Step) -> Result<bool, HostError> {
+        self.take_part_in_recovery(seen).await
     }
 }

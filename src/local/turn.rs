@@ -6,9 +6,12 @@ use quorate_cluster::{Observed, Wanted};
 use quorate_plan::Step;
 use quorate_plan::report::{Facts, ServiceStatus};
 use quorate_plan::security::SecurityProgress;
-use quorate_reconcile::auth::Passwords;
+use quorate_reconcile::auth::{AuthReconciler, Passwords};
 use quorate_reconcile::membership::{not_now, record_removal};
-use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, TurnError, Work};
+use quorate_reconcile::{
+    Executor, Failures, Members, Nodes, Outcome, Recovery, Security, StatusWrite, Turn, TurnError,
+    Work,
+};
 
 use super::{LocalError, LocalExecutor, auth, change_trial};
 
@@ -82,9 +85,9 @@ impl Executor for LocalTurn<'_> {
     }
 
     fn members(&mut self, _: &Observed) -> Members<'_> {
-        let LocalExecutor { client, endpoints, client_urls, history, auth, .. } = self.local;
+        let LocalExecutor { client, endpoints, client_urls, history, .. } = self.local;
         let (endpoints, client_urls) = (endpoints.clone(), client_urls.clone());
-        Members { client, endpoints, client_urls, lease: None, history, auth }
+        Members { client, endpoints, client_urls, lease: None, history }
     }
 
     fn failures(&mut self) -> &mut Failures {
@@ -114,10 +117,45 @@ impl Executor for LocalTurn<'_> {
         Ok(seen)
     }
 
-    async fn recover(&mut self, seen: &Observed, _: &Step) -> Result<bool, LocalError> {
-        self.local.take_up_recovery(self.spec, self.wanted, seen, self.print).await
+    async fn observe(&mut self) -> Result<Observed, LocalError> {
+        self.local.read_observation(self.wanted).await
     }
 
+    async fn run_backup_job(&mut self, seen: &Observed) -> Result<(), LocalError> {
+        // The job runs only once the cluster's ID is recorded.
+        let recorded = self.local.update_record(Some(seen));
+        self.services.backup = self.local.reconcile_backup(self.spec.backup.as_ref()).await?;
+        recorded
+    }
+
+    fn facts(&self, _: &Observed) -> Facts {
+        Facts {
+            services: self.services(),
+            of_reconciler: self.local.failures.problems(),
+            kept_sections: self.kept_sections.to_vec(),
+            lacks_tls_choice: self.spec.tls.is_none(),
+            ..self.local.home.facts(self.spec.is_paused(), self.spec_problem)
+        }
+    }
+
+    async fn publish(
+        &mut self,
+        seen: Observed,
+        turn: &Turn,
+        _: StatusWrite,
+    ) -> Result<(), LocalError> {
+        let home = &self.local.home;
+        let tls = home.update_status(turn.report.services.tls.as_ref());
+        let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
+        let written = tls.and(hashes).and(home.record_superseded(&turn.report));
+        for warning in self.local.take_warnings() {
+            (self.print)(&warning);
+        }
+        written
+    }
+}
+
+impl Nodes for LocalTurn<'_> {
     async fn prepare(
         &mut self,
         seen: &Observed,
@@ -138,10 +176,6 @@ impl Executor for LocalTurn<'_> {
 
     fn find_refusal(&self, _: &Observed, step: &Step) -> Option<Outcome> {
         self.local.certificates.refuse_restart(self.wanted, step, None)
-    }
-
-    async fn observe(&mut self) -> Result<Observed, LocalError> {
-        self.local.read_observation(self.wanted).await
     }
 
     async fn record(&mut self, _: &Observed, step: &Step) -> Result<Option<Outcome>, LocalError> {
@@ -169,6 +203,12 @@ impl Executor for LocalTurn<'_> {
         self.local.home.write_status(Some(&verdict))
     }
 
+    async fn prune(&mut self, seen: &Observed, _: StatusWrite) -> Result<(), LocalError> {
+        self.local.prune_set_asides(self.wanted, seen)
+    }
+}
+
+impl Security for LocalTurn<'_> {
     fn recorded_security(&self) -> Result<SecurityProgress, LocalError> {
         Ok(SecurityProgress {
             tls: self.services.tls.clone().unwrap_or_default(),
@@ -179,6 +219,10 @@ impl Executor for LocalTurn<'_> {
 
     async fn read_passwords(&self, auth: &AuthSpec) -> Option<Passwords> {
         Some(auth::read_passwords(auth))
+    }
+
+    fn auth_reconciler(&mut self) -> &mut AuthReconciler {
+        &mut self.local.auth
     }
 
     fn can_move_tls(&self, _: &Observed) -> bool {
@@ -196,41 +240,10 @@ impl Executor for LocalTurn<'_> {
         self.local.home.update_status(self.services().tls.as_ref())?;
         Ok(None)
     }
+}
 
-    async fn run_backup_job(&mut self, seen: &Observed) -> Result<(), LocalError> {
-        // The job runs only once the cluster's ID is recorded.
-        let recorded = self.local.update_record(Some(seen));
-        self.services.backup = self.local.reconcile_backup(self.spec.backup.as_ref()).await?;
-        recorded
-    }
-
-    async fn prune(&mut self, seen: &Observed, _: StatusWrite) -> Result<(), LocalError> {
-        self.local.prune_set_asides(self.wanted, seen)
-    }
-
-    fn facts(&self, _: &Observed) -> Facts {
-        Facts {
-            services: self.services(),
-            of_reconciler: self.local.failures.problems(),
-            kept_sections: self.kept_sections.to_vec(),
-            lacks_tls_choice: self.spec.tls.is_none(),
-            ..self.local.home.facts(self.spec.is_paused(), self.spec_problem)
-        }
-    }
-
-    async fn publish(
-        &mut self,
-        seen: Observed,
-        turn: &Turn,
-        _: StatusWrite,
-    ) -> Result<(), LocalError> {
-        let home = &self.local.home;
-        let tls = home.update_status(turn.report.services.tls.as_ref());
-        let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
-        let written = tls.and(hashes).and(home.record_superseded(&turn.report));
-        for warning in self.local.take_warnings() {
-            (self.print)(&warning);
-        }
-        written
+impl Recovery for LocalTurn<'_> {
+    async fn recover(&mut self, seen: &Observed, _: &Step) -> Result<bool, LocalError> {
+        self.local.take_up_recovery(self.spec, self.wanted, seen, self.print).await
     }
 }

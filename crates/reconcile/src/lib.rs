@@ -18,17 +18,16 @@ pub mod metrics_page;
 mod proof;
 pub mod record_times;
 pub mod rollout;
-mod security;
 pub mod stalls;
 mod standstill;
 pub mod test_abort;
 mod turn;
 pub mod upkeep;
 
-pub use executor::{Executor, Members};
+pub use executor::{Executor, Hibernating, Members, Nodes, Recovery, Security, StatusWrite, Turn};
 pub use failures::{Attempt, Failures, TurnError, Work};
 use quorate_plan::{Step, Upkeep};
-pub use turn::{StatusWrite, Turn, carry_out, take_turn};
+pub use turn::{carry_out, take_care_turn, take_turn, take_turn_or_hibernate};
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,9 +17,11 @@ use quorate_plan::Step;
 use quorate_plan::hibernation::{Hibernation, HibernationStep};
 use quorate_plan::report::{Facts, TurnFailure};
 use quorate_plan::security::SecurityProgress;
-use quorate_reconcile::auth::Passwords;
+use quorate_reconcile::auth::{AuthReconciler, Passwords};
 use quorate_reconcile::membership::not_now;
-use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn};
+use quorate_reconcile::{
+    Executor, Failures, Hibernating, Members, Nodes, Outcome, Recovery, Security, StatusWrite, Turn,
+};
 
 use super::PodExecutor;
 use crate::decide::TurnPlan;
@@ -124,7 +126,7 @@ impl PodExecutor {
     pub async fn take_turn(&mut self, input: &TurnInput) -> Result<Turn, PodsError> {
         self.memory.cache.has_unrecorded_verdict = false;
         let mut executor = PodTurn { pods: self, input, failures_of_check: Failures::default() };
-        let mut turn = Box::pin(quorate_reconcile::take_turn(&mut executor)).await?;
+        let mut turn = Box::pin(quorate_reconcile::take_turn_or_hibernate(&mut executor)).await?;
         let PodExecutor { cluster, memory, writer, .. } = self;
         // Work that has failed at such a write may not be due again for a long time.
         if writer.take_status_success() {
@@ -212,7 +214,6 @@ impl Executor for PodTurn<'_> {
             client_urls: seen.raw.client_urls.clone(),
             lease: None,
             history: &mut memory.times.history,
-            auth: &mut memory.auth,
         }
     }
 
@@ -240,32 +241,48 @@ impl Executor for PodTurn<'_> {
         Ok(PodObservation { observed, raw: Arc::clone(raw), has_backup_job })
     }
 
-    fn hibernation(&self, seen: &PodObservation) -> Option<Hibernation> {
-        Some(hibernation_facts(&self.pods.cluster, &seen.raw, seen.has_backup_job))
+    async fn observe(&mut self) -> Result<PodObservation, PodsError> {
+        let PodExecutor { cluster, memory, reader, .. } = &mut *self.pods;
+        let raw = Arc::new(read_raw_observation(cluster, memory, reader).await?);
+        let mut observed = build_observation(cluster, memory, &self.input.wanted, &raw);
+        observed.rollout.refused_pods = refused_pods(memory);
+        Ok(PodObservation { observed, raw, has_backup_job: true })
     }
 
-    async fn hibernate(
+    fn is_in_charge(&self, _: &PodObservation, step: &Step) -> bool {
+        !self.input.has_reused_objects || step.is_passive()
+    }
+
+    async fn run_backup_job(&mut self, seen: &PodObservation) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
+        if !self.input.has_reused_objects {
+            reconcile_backup_job(cluster, memory, reader, writer, &seen.raw).await;
+        }
+        Ok(())
+    }
+
+    fn facts(&self, seen: &PodObservation) -> Facts {
+        facts(&self.pods.cluster, &self.pods.memory, &seen.raw)
+    }
+
+    async fn publish(
         &mut self,
-        seen: &PodObservation,
-        step: &HibernationStep,
-    ) -> Result<Outcome, PodsError> {
-        if self.input.has_reused_objects {
-            return Ok(not_now(READ_AGAIN));
+        seen: PodObservation,
+        turn: &Turn,
+        status_write: StatusWrite,
+    ) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
+        let writes_status = !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
+            && self.input.writes_status(status_write);
+        if writes_status {
+            let plan = self.input.plan(&seen, &turn.report.step);
+            record_intent(cluster, memory, writer, plan, |_| ()).await?;
         }
-        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
-        hibernate(cluster, memory, reader, writer, step, &seen.raw).await
+        Ok(())
     }
+}
 
-    async fn recover(&mut self, seen: &PodObservation, step: &Step) -> Result<bool, PodsError> {
-        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
-        let plan = self.input.plan(seen, step);
-        if self.input.has_reused_objects {
-            read_remains_if_due(cluster, &mut memory.outage, plan, false).await;
-            return Ok(false);
-        }
-        Box::pin(follow_recovery(cluster, memory, reader, writer, plan)).await
-    }
-
+impl Nodes for PodTurn<'_> {
     async fn prepare(
         &mut self,
         seen: &PodObservation,
@@ -286,19 +303,17 @@ impl Executor for PodTurn<'_> {
         if has_restore_ended && *step == Step::Done {
             return Ok(Some(not_now(READ_AGAIN)));
         }
+
+        // A hibernation begins after the housekeeping, which may have taken up a request that has to
+        // be met first.
+        if let Some(hibernation_step) = self.hibernation(seen).next_step(step) {
+            Box::pin(self.hibernate(seen, &hibernation_step)).await?;
+        }
         Ok(None)
     }
 
     fn find_refusal(&self, seen: &PodObservation, step: &Step) -> Option<Outcome> {
         find_refusal(&self.pods.cluster, &self.pods.memory, self.input.plan(seen, step))
-    }
-
-    async fn observe(&mut self) -> Result<PodObservation, PodsError> {
-        let PodExecutor { cluster, memory, reader, .. } = &mut *self.pods;
-        let raw = Arc::new(read_raw_observation(cluster, memory, reader).await?);
-        let mut observed = build_observation(cluster, memory, &self.input.wanted, &raw);
-        observed.rollout.refused_pods = refused_pods(memory);
-        Ok(PodObservation { observed, raw, has_backup_job: true })
     }
 
     async fn record(
@@ -317,10 +332,6 @@ impl Executor for PodTurn<'_> {
     ) -> Result<Outcome, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         Box::pin(change_nodes(cluster, memory, reader, writer, self.input.plan(seen, step))).await
-    }
-
-    fn is_in_charge(&self, _: &PodObservation, step: &Step) -> bool {
-        !self.input.has_reused_objects || step.is_passive()
     }
 
     async fn record_verdict(
@@ -342,6 +353,26 @@ impl Executor for PodTurn<'_> {
         Ok(())
     }
 
+    async fn prune(
+        &mut self,
+        seen: &PodObservation,
+        status_write: StatusWrite,
+    ) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
+        // The status is written first, so that it never names a volume that is deleted.
+        let plan = self.input.plan(seen, &Step::Done);
+        if !self.input.writes_status(status_write)
+            || record_intent(cluster, memory, writer, plan, |_| ()).await?.is_some()
+            || BEFORE_PRUNING.iter().any(|it| memory.failures.last(*it).is_some())
+        {
+            return Ok(());
+        }
+        prune_configs_and_volumes(cluster, &mut memory.cache, reader, writer, &seen.raw).await?;
+        complete_pod_metadata(cluster, &mut memory.problems, reader, writer, &seen.raw).await
+    }
+}
+
+impl Security for PodTurn<'_> {
     fn recorded_security(&self) -> Result<SecurityProgress, PodsError> {
         let PodExecutor { cluster, memory, .. } = &*self.pods;
         Ok(SecurityProgress {
@@ -361,6 +392,10 @@ impl Executor for PodTurn<'_> {
             return None;
         }
         read_passwords_if_due(cluster, &memory.auth, reader, auth).await
+    }
+
+    fn auth_reconciler(&mut self) -> &mut AuthReconciler {
+        &mut self.pods.memory.auth
     }
 
     fn tls_goal(&self) -> TlsStage {
@@ -395,50 +430,34 @@ impl Executor for PodTurn<'_> {
         }
         Ok(refusal)
     }
+}
 
-    async fn run_backup_job(&mut self, seen: &PodObservation) -> Result<(), PodsError> {
+impl Recovery for PodTurn<'_> {
+    async fn recover(&mut self, seen: &PodObservation, step: &Step) -> Result<bool, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
-        if !self.input.has_reused_objects {
-            reconcile_backup_job(cluster, memory, reader, writer, &seen.raw).await;
+        let plan = self.input.plan(seen, step);
+        if self.input.has_reused_objects {
+            read_remains_if_due(cluster, &mut memory.outage, plan, false).await;
+            return Ok(false);
         }
-        Ok(())
+        Box::pin(follow_recovery(cluster, memory, reader, writer, plan)).await
+    }
+}
+
+impl Hibernating for PodTurn<'_> {
+    fn hibernation(&self, seen: &PodObservation) -> Hibernation {
+        hibernation_facts(&self.pods.cluster, &seen.raw, seen.has_backup_job)
     }
 
-    async fn prune(
+    async fn hibernate(
         &mut self,
         seen: &PodObservation,
-        status_write: StatusWrite,
-    ) -> Result<(), PodsError> {
+        step: &HibernationStep,
+    ) -> Result<Outcome, PodsError> {
+        if self.input.has_reused_objects {
+            return Ok(not_now(READ_AGAIN));
+        }
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
-        // The status is written first, so that it never names a volume that is deleted.
-        let plan = self.input.plan(seen, &Step::Done);
-        if !self.input.writes_status(status_write)
-            || record_intent(cluster, memory, writer, plan, |_| ()).await?.is_some()
-            || BEFORE_PRUNING.iter().any(|it| memory.failures.last(*it).is_some())
-        {
-            return Ok(());
-        }
-        prune_configs_and_volumes(cluster, &mut memory.cache, reader, writer, &seen.raw).await?;
-        complete_pod_metadata(cluster, &mut memory.problems, reader, writer, &seen.raw).await
-    }
-
-    fn facts(&self, seen: &PodObservation) -> Facts {
-        facts(&self.pods.cluster, &self.pods.memory, &seen.raw)
-    }
-
-    async fn publish(
-        &mut self,
-        seen: PodObservation,
-        turn: &Turn,
-        status_write: StatusWrite,
-    ) -> Result<(), PodsError> {
-        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
-        let writes_status = !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
-            && self.input.writes_status(status_write);
-        if writes_status {
-            let plan = self.input.plan(&seen, &turn.report.step);
-            record_intent(cluster, memory, writer, plan, |_| ()).await?;
-        }
-        Ok(())
+        hibernate(cluster, memory, reader, writer, step, &seen.raw).await
     }
 }
