@@ -1,7 +1,7 @@
 //! Quorate bootstraps, repairs and upgrades etcd clusters.
 //!
-//! This crate has the commands ([`cli`]) and the bootstrapper ([`local`] and [`hosts`]). It exists
-//! for the `quorate` binary and its tests, and its names may change in every release.
+//! This crate has the commands ([`cli`]) and the platforms outside of Kubernetes, such as [`machine`]. It
+//! exists for the `quorate` binary and its tests, and its names may change in every release.
 //!
 //! Read these first: [`cluster`] describes clusters, [`plan`] decides the next step, and [`render`]
 //! writes a node's configuration. They do no I/O.
@@ -11,9 +11,9 @@
 mod access;
 pub mod cli;
 mod external;
-pub mod hosts;
-pub mod local;
+pub mod machine;
 mod top;
+mod visible_text;
 
 pub use quorate_backup as backup;
 pub use quorate_client as client;
@@ -25,11 +25,3 @@ pub use quorate_node as node;
 pub use quorate_node::wal;
 pub use quorate_operator as operator;
 pub use quorate_plan as plan;
-
-/// The turn of a reconciler, and its executors.
-pub mod execute {
-    pub use quorate_plan::recovery;
-    pub use quorate_reconcile::{Executor, Outcome, Turn, backup, take_turn};
-
-    pub use crate::{hosts, local};
-}

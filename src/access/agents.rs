@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_agent::cluster_file;
+use quorate_agent::finding::Finding;
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
 use quorate_plan::Step;
@@ -12,11 +14,10 @@ use super::homes::next_command;
 use super::{
     BadInput, Cluster, Result, Unsupported, bail, observe_quorum, refuse, show_finding, tell,
 };
-use crate::hosts::checks::{FileUse, check_file};
-use crate::hosts::private_keys::find_private_keys;
-use crate::hosts::{HostObservation, HostObserver, HostSpec};
-use crate::local::finding::Finding;
-use crate::local::{checks, cluster_file};
+use crate::machine::checks;
+use crate::machine::hosts::checks::{FileUse, check_file};
+use crate::machine::hosts::private_keys::find_private_keys;
+use crate::machine::hosts::{HostObservation, HostObserver, HostSpec};
 
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
 /// takes over from a lead agent that is down.

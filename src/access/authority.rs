@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::tls_files::{etcdctl_variables, write_bundle};
 use quorate_io::tls::managed::{
     Authority, BundleName, Bundles, CertificateError, KEY_FILE, Purpose,
 };
@@ -11,9 +13,7 @@ use quorate_operator::pods::ROTATE_CA_ANNOTATION;
 use quorate_reconcile::certificates::unix_time;
 
 use super::{BadInput, Cluster, Result, Unsupported, bail, refuse, tell};
-use crate::local::last_spec;
-use crate::local::secret_file::hide_from_git;
-use crate::local::tls_files::{etcdctl_variables, write_bundle};
+use crate::access::secret_file::hide_from_git;
 
 impl Cluster {
     /// Writes a client certificate into a directory, and returns etcdctl's variables for it. No file is replaced.

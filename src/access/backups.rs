@@ -4,13 +4,13 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::ClusterHome;
 use quorate_backup::Endpoints;
 use quorate_operator::pods::BACKUP_CONTAINER;
 
 use super::{Cluster, Home, Intent, Resource, Result, Unsupported, bail, refuse};
 use crate::external;
-use crate::local::home::ClusterHome;
-use crate::local::last_spec;
 
 /// This binary. Unlike its path, this still works after an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";

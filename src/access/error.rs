@@ -2,8 +2,10 @@
 
 use std::error::Error;
 
+use quorate_agent::{BadInput, RunError};
+
 use super::Cluster;
-use crate::local::{BadInput, LocalError, RunError};
+use crate::machine::nodes::LocalError;
 
 pub(crate) type Result<T, E = AccessError> = std::result::Result<T, E>;
 
@@ -50,8 +52,8 @@ macro_rules! pass_on {
 
 pass_on!(
     LocalError,
-    crate::hosts::HostError,
-    crate::local::home::ClusterHomeError,
+    crate::machine::hosts::HostError,
+    quorate_agent::home::ClusterHomeError,
     quorate_operator::cluster_client::ClusterClientError,
     quorate_backup::BackupError,
     quorate_cluster::spec::SpecError,

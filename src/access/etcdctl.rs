@@ -9,6 +9,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::passwords::read_password;
 use quorate_client::Client;
 use quorate_cluster::spec::ROOT;
 use quorate_cluster::tls::CA_FILE;
@@ -18,8 +20,6 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::members::serves_tls;
 use super::{BadInput, Cluster, Home, Intent, Members, Resource, Result, bail, causing};
-use crate::local::auth::read_password;
-use crate::local::last_spec;
 
 /// Each of etcdctl's flags for TLS, with its file in a bundle.
 const TLS_FLAGS: [(&str, &str); 3] =

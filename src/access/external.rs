@@ -1,5 +1,7 @@
 //! Observes members that somebody else runs, for a command. This host may have an agent for them.
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::ClusterHome;
 use quorate_client::Client;
 use quorate_cluster::Fault;
 use quorate_cluster::spec::EtcdCluster;
@@ -9,8 +11,6 @@ use quorate_plan::report::Platform;
 use super::observer::ClusterState;
 use super::{Endpoints, HomeReport, Result, bail};
 use crate::external::{Observation, Observer};
-use crate::local::home::ClusterHome;
-use crate::local::last_spec;
 
 /// The observer of a command.
 pub(crate) struct ExternalSource {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quorate_agent::run::LastStatus;
 use quorate_cluster::{
     Disk, ExitKind, Health, MemberId, NodeName, Observed, ObservedNode, Process, Role,
 };
 use quorate_plan::report::NodeHealth;
 use serde::Serialize;
 
-use crate::local::{LastStatus, member_id_of};
+use crate::machine::nodes::member_id_of;
 
 /// A node and the member that it runs, as a row of the table and as JSON.
 #[derive(Clone, Debug, Serialize)]

@@ -31,6 +31,7 @@ mod progress;
 pub(crate) mod recovery;
 mod replacement;
 mod report;
+pub(crate) mod secret_file;
 mod selector;
 mod stop;
 
@@ -52,13 +53,14 @@ pub(crate) use self::report::{HomeReport, Report, ResourceReport};
 pub(crate) use self::selector::{HomeSelector, Intent, Selector};
 pub(crate) use self::stop::Stop;
 // Commands fill in these options, and format these parts of reports. They are plain data, and lead to no cluster.
+pub(crate) use quorate_agent::BadInput;
+pub(crate) use quorate_agent::home::UpState;
+use quorate_agent::home::{ClusterHome, RecordFile, is_care_home, is_host_home};
+pub(crate) use quorate_agent::run::LastStatus;
+
+use crate::external::Kubeadm;
 pub(crate) use crate::external::{Endpoints, KUBEADM_MANIFEST};
-use crate::external::{Kubeadm, is_care_home};
-pub(crate) use crate::hosts::HostView;
-use crate::hosts::is_host_home;
-pub(crate) use crate::local::home::UpState;
-use crate::local::home::{ClusterHome, RecordFile};
-pub(crate) use crate::local::{BadInput, LastStatus};
+pub(crate) use crate::machine::hosts::HostView;
 pub(crate) use quorate_operator::kubeconfig::KubeOptions;
 pub(crate) use quorate_operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
 

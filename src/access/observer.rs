@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::{ClusterHome, RecordFile, UpState, is_host_home};
+use quorate_agent::run::LastStatus;
 use quorate_client::Client;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::with_scheme;
@@ -16,9 +19,9 @@ use quorate_reconcile::{Failures, Work};
 use super::homes::next_command;
 use super::members::serves_tls;
 use super::{HomeReport, MemberView, Result, member_views};
-use crate::hosts::{HostError, HostObservation, HostObserver, HostView, is_host_home};
-use crate::local::home::{ClusterHome, RecordFile, UpState};
-use crate::local::{Engine, LastStatus, LocalExecutor, checks, last_spec};
+use crate::machine::checks;
+use crate::machine::hosts::{HostError, HostObservation, HostObserver, HostView};
+use crate::machine::nodes::{Engine, LocalNodes};
 
 /// The pause between two looks at a member that is behind another one.
 const LAG_PAUSE_MS: u64 = 100;
@@ -157,7 +160,7 @@ impl ClusterState {
 /// Observes the cluster of one home.
 pub(super) enum Observer {
     /// With whether the cluster is paused.
-    Local(Box<LocalExecutor>, Box<Wanted>, bool, ClusterHome),
+    Local(Box<LocalNodes>, Box<Wanted>, bool, ClusterHome),
     Hosts(Box<HostObserver>),
 }
 
@@ -168,7 +171,7 @@ impl Observer {
         }
         // Whether a change is under way depends on the installed etcd. If that is missing, the nodes say so.
         let engine = checks::choose_engine(home, None).unwrap_or(Engine::Embedded);
-        let mut executor = LocalExecutor::new(home.clone(), engine);
+        let mut executor = LocalNodes::new(home.clone(), engine);
         let up = home.read_up_state()?;
         executor.add_unreported_exits(up.into_iter().flat_map(|it| it.unreported_exits));
         Ok(Observer::Local(

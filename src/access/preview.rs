@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use quorate_agent::cluster_file;
+use quorate_agent::finding::Finding;
+use quorate_agent::home::is_host_home;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::spec::AuthSpec;
 use quorate_cluster::tls::TlsStatus;
@@ -10,11 +13,11 @@ use quorate_plan::report::Platform;
 use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 
 use super::{Result, homes, refuse, show_finding};
-use crate::hosts::checks::{FileUse, check_change, check_host_spec};
-use crate::hosts::{HostObserver, is_host_home};
-use crate::local::cluster_file;
-use crate::local::finding::Finding;
-use crate::local::{LocalExecutor, checks};
+use crate::machine::checks;
+use crate::machine::hosts::HostObserver;
+use crate::machine::hosts::checks::{FileUse, check_change, check_host_spec};
+use crate::machine::nodes::LocalNodes;
+use crate::machine::single::succession::Successor;
 
 /// What the planner would get.
 pub(crate) struct Preview {
@@ -50,7 +53,7 @@ pub(crate) async fn preview(
     }
     check_change(spec, loaded.source(), &home, FileUse::Applied, found)?;
 
-    let successor = home.find_successor(spec, loaded.source(), None)?;
+    let successor = Successor::find(&home, spec, loaded.source(), None)?;
     let (spec, wanted) = (&successor.spec, successor.wanted);
     for section in successor.kept_sections {
         found(Finding::Note(format!("{section} is left out, so it stays as it is")));
@@ -94,8 +97,7 @@ pub(crate) async fn preview(
         return Ok(Preview { wanted, observed: observation.observed, platform });
     }
     checks::check_addresses_are_free(&wanted, &home).await?;
-    let mut observed =
-        LocalExecutor::new(home.clone(), engine).observe_from_outside(&wanted).await?;
+    let mut observed = LocalNodes::new(home.clone(), engine).observe_from_outside(&wanted).await?;
     home.add_outage_of_up(&mut observed)?;
     Ok(Preview { wanted, observed, platform: Platform::Machine(home.paths()) })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use crate::local::finding::Finding;
+use quorate_agent::finding::Finding;
 
 static PRINTER: OnceLock<fn(Progress)> = OnceLock::new();
 

@@ -11,7 +11,7 @@ use quorate_plan::{Obstacle, Step, next_step};
 
 use super::observer::{ClusterState, Observer};
 use super::{BadInput, Cluster, Home, Resource, Result, bail, refuse, tell};
-use crate::hosts::HostView;
+use crate::machine::hosts::HostView;
 
 /// The time between two observations while waiting for the replacement.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_agent::home::{ClusterHome, UpState};
 use quorate_io::clock::Clock;
 use quorate_operator::resource::ClusterObject;
 use quorate_operator::status::{Sighting, Verdict};
@@ -11,9 +12,8 @@ use quorate_plan::report::{Facts, Reconciler};
 use super::external::ExternalSource;
 use super::observer::{ClusterState, Observer};
 use super::{Cluster, Kubernetes, Resource, Result};
-use crate::local::home::{ClusterHome, UpState};
-use crate::local::member_user::find_user_of_process;
-use crate::local::process_discovery::discover_processes_in;
+use crate::machine::nodes::member_user::find_user_of_process;
+use crate::machine::nodes::process_discovery::discover_processes_in;
 
 /// The state of a cluster. It has two forms, because scripts rely on the JSON of each.
 pub(crate) enum Report {

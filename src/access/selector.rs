@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use quorate_agent::home::ClusterHome;
 use quorate_client::Credentials;
 
 use super::{Endpoints, KubeOptions};
-use crate::local::home::ClusterHome;
 
 /// The cluster that a command is meant for.
 pub(crate) enum Selector {

@@ -3,17 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::{ClusterHome, ClusterHomeError, RecordFile, is_care_home, is_host_home};
+use quorate_agent::paths::real_path;
+use quorate_agent::{RunError, home_hints};
 use quorate_node::home::ServiceState;
 use rustix::process::Signal;
 
 use super::homes::{self, next_command};
 use super::{HomeSelector, Intent, Result, causing, refuse, tell};
-use crate::external::is_care_home;
-use crate::hosts::{Mark, blocking_drop_in, is_host_home};
-use crate::local::home::{ClusterHome, ClusterHomeError, RecordFile};
-use crate::local::process_discovery::{discover_processes_in, real_path};
-use crate::local::run::stop::{nodes_in_stop_order, stop_nodes};
-use crate::local::{Engine, LocalExecutor, RunError, home_hints, last_spec};
+use crate::machine::hosts::{Mark, blocking_drop_in};
+use crate::machine::nodes::process_discovery::discover_processes_in;
+use crate::machine::nodes::stop::{nodes_in_stop_order, stop_nodes};
+use crate::machine::nodes::{Engine, LocalNodes};
 
 /// How long a running `quorate up` may take to stop its members and to end.
 const UP_STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -126,7 +128,7 @@ fn find_remains(home: &ClusterHome) -> Result<Vec<String>> {
 
 async fn stop_members(home: &ClusterHome, record_file: Option<&RecordFile>) -> Result<()> {
     // The executor starts nothing here, so it does not matter which engine it is given.
-    let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+    let mut executor = LocalNodes::new(home.clone(), Engine::Embedded);
     // The observation is only needed to stop the leader last. If it fails, the members are
     // stopped in another order.
     let observed = match record_file.map(|it| last_spec::read_wanted(home, it)) {

@@ -4,9 +4,9 @@ use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::yaml::to_yaml_text;
 
 use super::prelude::*;
-use crate::hosts::checks::check_host_spec;
-use crate::hosts::{HostSpec, RunningEtcd, find_etcd_processes};
-use crate::local::Engine;
+use crate::machine::hosts::checks::check_host_spec;
+use crate::machine::hosts::{HostSpec, RunningEtcd, find_etcd_processes};
+use crate::machine::nodes::Engine;
 
 /// Print the cluster file that takes over a running etcd cluster
 ///

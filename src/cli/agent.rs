@@ -3,15 +3,14 @@
 
 use std::path::Path;
 
+use quorate_agent::cluster_file::{self, canonical_file_path};
+use quorate_agent::home::{ClusterHome, care_home, host_home, is_care_home, is_host_home};
+use quorate_agent::network;
+
 use super::cluster_args::HomeArg;
 use super::known_clusters::{self, KnownCluster};
 use crate::access::homes;
-use crate::external::{self, is_care_home};
-use crate::hosts::run::default_home;
-use crate::hosts::{Mark, is_host_home};
-use crate::local::cluster_file::{self, canonical_file_path};
-use crate::local::home::ClusterHome;
-use crate::local::network;
+use crate::machine::hosts::Mark;
 
 /// The home in which `quorate up` runs as an agent with this file. `None` if the file describes a
 /// cluster on one machine, or has an error that `up` has to report.
@@ -32,7 +31,7 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
         return Ok(None);
     }
     let with_name = || find_host_home(|it| it.name == wanted.name);
-    let host_home = named.or_else(with_name).unwrap_or_else(|| default_home(&wanted.name));
+    let host_home = named.or_else(with_name).unwrap_or_else(|| host_home(&wanted.name));
     if is_host_home(&host_home) || Mark::beside(&path, &wanted.name).path().exists() {
         return Ok(Some(host_home));
     }
@@ -60,7 +59,7 @@ pub(super) fn find_care_home(file: &Path, home: &HomeArg) -> anyhow::Result<Opti
             let name = &it.metadata.name;
             let has_name =
                 |it: &ClusterHome| matches!(it.read_record(), Ok(Some(it)) if it.name == *name);
-            Some(named.or(cared.filter(has_name)).unwrap_or_else(|| external::default_home(name)))
+            Some(named.or(cared.filter(has_name)).unwrap_or_else(|| care_home(name)))
         }
         // The agent then refuses the file, so that no member is run from its home.
         Ok(_) => cared.filter(|_| named.is_some()),

@@ -1,12 +1,12 @@
 //! The command `quorate create-ca`, which writes the CA of a cluster on several hosts.
 
+use quorate_agent::cluster_file::{self, canonical_file_path};
+use quorate_agent::home::tls_files::{read_shared_ca, shared_ca_path};
 use quorate_io::tls::managed::{AUTHORITY_FILE, Authority};
 use quorate_reconcile::certificates::unix_time;
 
 use super::prelude::*;
-use crate::local::cluster_file::{self, canonical_file_path};
-use crate::local::secret_file::{Existing, write_secret_file};
-use crate::local::tls_files::{read_shared_ca, shared_ca_path};
+use crate::access::secret_file::{Existing, write_secret_file};
 
 /// Create the CA for a cluster with `spec.tls` on several hosts
 ///

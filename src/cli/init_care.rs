@@ -2,6 +2,7 @@
 
 use std::net::UdpSocket;
 
+use quorate_agent::network::{host_of, is_local};
 use quorate_cluster::spec::{
     API_VERSION, BackupSpec, BucketSpec, ClusterSpec, EtcdCluster, ExternalSpec, KIND,
     MaintenanceSpec, Metadata, StoreSpec,
@@ -13,7 +14,6 @@ use super::init_key::{KeyArgs, PlannedKey};
 use super::prelude::*;
 use super::tls_args::TlsArgs;
 use crate::external::{Endpoints, Kubeadm, Observer};
-use crate::local::network::{host_of, is_local};
 
 /// Where packages of etcd and most guides have its data.
 const USUAL_DATA_DIRS: [&str; 3] =

@@ -2,13 +2,13 @@
 
 use std::io::ErrorKind;
 
+use quorate_agent::paths::CLUSTER_FILE;
 use quorate_backup::Keys;
 use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::{EncryptionSpec, EtcdCluster};
 
 use super::prelude::*;
-use crate::hosts::install::CLUSTER_FILE;
-use crate::local::secret_file::{Existing, write_secret_file};
+use crate::access::secret_file::{Existing, write_secret_file};
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "The key of the backups")]

@@ -2,13 +2,13 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use quorate_agent::paths::HOST_HOMES_DIR;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
 use quorate_cluster::yaml::to_yaml_text;
 
 use super::init_key::{KeyArgs, PlannedKey};
 use super::prelude::*;
-use crate::hosts::KubeadmMove;
-use crate::local::HOST_HOMES_DIR;
+use crate::machine::hosts::KubeadmMove;
 
 /// Returns the cluster file and the steps. That file goes to `path`, and `file` is its name, quoted for
 /// a shell. Backups that an agent has taken in plain text get a key, because the standby is a new cluster.

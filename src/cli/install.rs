@@ -1,13 +1,16 @@
-//! The command `quorate install`, which prints what `src/hosts/install/` finds and changes on this
+//! The command `quorate install`, which prints what `src/machine/hosts/install/` finds and changes on this
 //! host.
+
+use quorate_agent::cluster_file;
+use quorate_agent::finding::Finding;
+use quorate_agent::home::care_home;
+use quorate_agent::install::{BackupKey, service};
 
 use super::EXIT_BAD_INPUT;
 use super::prelude::*;
 use crate::access::show_finding;
 use crate::external;
-use crate::hosts::install;
-use crate::local::cluster_file;
-use crate::local::finding::Finding;
+use crate::machine::hosts::install;
 
 /// Check this host, and run its agent under systemd
 ///
@@ -33,7 +36,7 @@ use crate::local::finding::Finding;
     nothing changed")]
 pub(crate) struct Args {
     /// The cluster file, with the addresses of all hosts
-    #[arg(short, long, value_name = "FILE", default_value = install::CLUSTER_FILE)]
+    #[arg(short, long, value_name = "FILE", default_value = quorate_agent::paths::CLUSTER_FILE)]
     file: PathBuf,
     /// The engine of the node: `embedded`, or an etcd binary by its path or its name on the PATH
     /// [default: the etcd that the file adopts, else the engine that is installed or ran last,
@@ -66,23 +69,23 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         if args.engine.is_some() || args.member_user.is_some() {
             refuse!("--engine and --member-user are for members that Quorate runs; leave them out");
         }
-        install::check_systemd()?;
+        service::check_systemd()?;
         let findings = block_on(external::install::check_host(&loaded.spec, loaded.source()))?;
         let (name, text) = (&loaded.spec.metadata.name, loaded.source().map_or("", |it| it.text));
-        let changes = install::plan_changes_for_care(text)?;
-        (findings, changes, external::default_home(name), format!("the agent of {name}"))
+        let changes = external::install::plan_changes(text)?;
+        (findings, changes, care_home(name), format!("the agent of {name}"))
     } else {
         let found = &mut show_finding;
         let installation =
             block_on(install::check_input(&loaded, args.engine, args.member_user, found))?;
-        install::check_systemd()?;
+        service::check_systemd()?;
         let changes = install::plan_changes(&installation)?;
         let findings = block_on(install::check_host(&loaded.spec.spec, &installation))?;
         let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
         let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
         (findings, changes, installation.home, agent)
     };
-    if let Some(key) = install::BackupKey::find(&loaded.spec.spec, &args.file) {
+    if let Some(key) = BackupKey::find(&loaded.spec.spec, &args.file) {
         findings.extend(key.check(&home, args.backup_key_is_copied));
         // A running agent follows the file at once, so the key has to be there first.
         changes.splice(..0, key.plan_change()?);
@@ -107,7 +110,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         println!("{change}");
         change.make().with_context(|| format!("cannot {change}"))?;
     }
-    install::restart_agent(&home)?;
+    service::restart_agent(&home)?;
     println!("{agent} runs; see `quorate status` and `journalctl -u quorate`");
     println!("once the cluster is ready, use it with: quorate etcdctl -- endpoint health");
     Ok(ExitCode::SUCCESS)

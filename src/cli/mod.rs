@@ -1,7 +1,7 @@
 //! The `quorate` command line: parses the arguments and calls the module of the chosen command.
 //!
 //! Each command has a module of its own. The decisions about members are not made here, but in
-//! `crates/plan/src/` and `crates/node/src/`, and the loop of `up` is in `src/local/run/`.
+//! `crates/plan/src/` and `crates/node/src/`, and the loop of `up` is in `crates/agent/src/run/`.
 //!
 //! All commands use the same exit codes. `docs/exit-codes.md` lists them.
 
@@ -71,13 +71,13 @@ use std::ffi::OsString;
 use std::process::{ExitCode, Termination};
 
 use clap::{Parser, Subcommand};
+use quorate_agent::RunError;
+use quorate_agent::home::ClusterHomeError;
 use quorate_cluster::render::caller::ERROR_PREFIX;
 
 use self::cluster_args::{AnyClusterArgs, ClusterArg, HomeOrEndpoints, HostHomeArg, On};
 use crate::access::homes::{known_clusters, next_command};
 use crate::access::{AccessError, BadInput};
-use crate::local::RunError;
-use crate::local::home::ClusterHomeError;
 
 /// The version with its commit, as it is shown to people.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM_COMMIT"), ")");

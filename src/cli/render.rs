@@ -6,12 +6,12 @@ use std::fs::{File, Permissions};
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 
+use quorate_agent::cluster_file::{self, null_fields};
 use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
 use quorate_node::home::replace_file;
 
 use super::prelude::*;
 use crate::access::show_finding;
-use crate::local::{cluster_file, null_fields};
 
 /// Print the static configuration of each node
 ///

@@ -9,6 +9,9 @@ use std::io::{Write, stdout};
 
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
+use quorate_agent::home::ClusterHome;
+use quorate_agent::home::tls_files::etcdctl_variables;
+use quorate_agent::run::Event;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted, with_causes};
@@ -22,9 +25,6 @@ use super::next_command::command_for_home;
 use super::prelude::*;
 use super::{cert, view};
 use crate::access::{MemberView, member_views};
-use crate::local::home::ClusterHome;
-use crate::local::run::Event;
-use crate::local::tls_files::etcdctl_variables;
 
 /// Prints events, and draws the table of the members.
 #[derive(Debug, Default)]

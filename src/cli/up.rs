@@ -1,9 +1,12 @@
 //! The command `quorate up`, which runs a cluster as processes of this machine, or one of its hosts,
-//! and keeps it in the state that its cluster file describes. The loop is in `src/local/run/`, and
+//! and keeps it in the state that its cluster file describes. The loop is in `crates/agent/src/run/`, and
 //! [`Screen`] prints its events.
 
 use std::net::SocketAddr;
 
+use quorate_agent::home::{ClusterHome, is_host_home};
+use quorate_agent::run::{End, Event};
+use quorate_agent::{ExistingMember, cluster_file};
 use quorate_io::StopSignals;
 
 use super::cluster_args::HomeArg;
@@ -12,17 +15,13 @@ use super::screen::Screen;
 use super::{agent, known_clusters, next_command};
 use crate::access::{homes, show_finding};
 use crate::external;
-use crate::hosts::run::AgentCall;
-use crate::hosts::{self, is_host_home};
-use crate::local::cluster_file;
-use crate::local::home::ClusterHome;
-use crate::local::member_user::{MEMBER_USER_VARIABLE, require_user};
-use crate::local::network::ExistingMember;
-use crate::local::process_discovery::{
+use crate::machine::hosts;
+use crate::machine::hosts::run::AgentCall;
+use crate::machine::nodes::member_user::{MEMBER_USER_VARIABLE, require_user};
+use crate::machine::nodes::process_discovery::{
     describe_processes, discover_processes, discover_processes_in,
 };
-use crate::local::run::machine::Start;
-use crate::local::run::{End, Event};
+use crate::machine::single::run::Start;
 
 /// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///

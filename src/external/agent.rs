@@ -1,34 +1,38 @@
 //! The agent beside external members. It takes the turns of every reconciler, but plans only a
 //! `CareStep`, and has no way to change a node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_agent::backup_job::BackupJob;
+use quorate_agent::cluster_file::{self, SpecSource, last_spec};
+use quorate_agent::home::{ClusterHome, RecordFile, is_care_home};
+use quorate_agent::install::BackupKey;
+use quorate_agent::run::{Agent, Emit, End, Event, LastStatus, OwnState, Run, write_home_hint};
+use quorate_agent::{BadInput, RunError};
 use quorate_client::{Client, TimeLimit};
-use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
 use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster, check_same_cluster};
+use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_node::upstream::replaced_database::keep_durable;
-use quorate_plan::{Step, WaitReason};
-use quorate_plan::report::{Facts, self};
 use quorate_plan::report::external::Contact;
-use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_care_turn};
+use quorate_plan::report::{self, Facts};
+use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::{
+    Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_care_turn,
+};
 use tokio::task::JoinSet;
 
-use crate::hosts::install::BackupKey;
-use crate::local::{BadInput, Engine, LastStatus, LocalExecutor, RunError, last_spec};
-use crate::local::cluster_file::{SpecSource, self};
-use crate::local::home::{ClusterHome, RecordFile};
-use crate::local::run::{Emit, End, Event, Platform, Run, write_home_hint};
-use super::{Observation, Observer};
-use super::agents::{Page, PageServer};
-use super::home::{LastMembers, backup_job_command, is_care_home};
+use super::agents::{CarePage, CareServer};
+use super::home::{LastMembers, backup_job_command};
 use super::observer::Purpose;
 use super::succession::Successor;
+use super::{Observation, Observer};
 
 /// The pause between two turns. It is longer than elsewhere, because no repair waits for them.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
@@ -80,20 +84,20 @@ pub(crate) async fn run(
     emit(Event::Progress(&format!("{name}: external members, home {}", home.dir().display())));
 
     let watched = Some((file, bytes.unwrap_or_default()));
-    let mut run = Run::new(&name, &home, &Engine::Embedded, watched, metrics_address, emit)?;
+    let mut run = Run::new(&name, &home, None, watched, metrics_address, emit)?;
     run.set_file_problem(file_problem);
-    let local = LocalExecutor::new(home.clone(), Engine::Embedded);
-    let mut agent = Agent {
+    let mut agent = CareAgent {
         spec,
         kept_sections,
+        backup_job: BackupJob::new(home.clone()),
+        failures: Failures::default(),
         home,
-        local,
         connection: None,
-        server: PageServer::default(),
+        server: CareServer::default(),
         database_sync: JoinSet::new(),
         statuses: [].into(),
     };
-    run.write_state(None, &agent.local)?;
+    run.write_state(None, &agent.own_state())?;
     Box::pin(run.run(&mut agent, signals)).await
 }
 
@@ -135,20 +139,20 @@ fn check_file(
     successor.map_err(in_file)
 }
 
-struct Agent {
+struct CareAgent {
     /// The spec in force.
     spec: EtcdCluster,
     /// Its sections that the file lacks.
     kept_sections: Vec<&'static str>,
     home: ClusterHome,
-    /// It only runs the backup job, and remembers what fails.
-    local: LocalExecutor,
+    backup_job: BackupJob,
+    failures: Failures,
     /// `None` while the files that the spec names cannot be read, as after `kubeadm reset`.
     connection: Option<Connection>,
-    server: PageServer,
+    server: CareServer,
     /// Makes a defragmentation of the member on this host durable.
     database_sync: JoinSet<()>,
-    statuses: std::collections::BTreeMap<NodeName, LastStatus>,
+    statuses: BTreeMap<NodeName, LastStatus>,
 }
 
 struct Connection {
@@ -159,9 +163,9 @@ struct Connection {
     is_refused: bool,
 }
 
-impl Agent {
+impl CareAgent {
     /// Reads the certificates and the password, if that is due.
-    async fn connect(&mut self) -> Result<(), BadInput> {
+    fn connect(&mut self) -> Result<(), BadInput> {
         let now = Clock.steady_now();
         match &mut self.connection {
             Some(it) if it.is_refused && now.since(it.loaded_at) >= REFUSED_RELOAD_INTERVAL_MS => {}
@@ -182,12 +186,12 @@ impl Agent {
             observer.endpoints.data_dir.iter().cloned().map(keep_durable).collect();
         let client = observer.client.sharing_connections(TimeLimit::Change);
         self.connection = Some(Connection { observer, client, loaded_at: now, is_refused: false });
-        self.server.close().await;
+        self.server.port.pause();
         Ok(())
     }
 }
 
-impl Platform for Agent {
+impl Agent for CareAgent {
     const READS_FILE_AFTER_TURN: bool = false;
     const DESPITE_FAILURE: &str = "it is tried again";
 
@@ -219,8 +223,18 @@ impl Platform for Agent {
     }
 
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
-        self.connect().await.map_err(|it| RunError::Other(it.into()))?;
-        let Agent { spec, kept_sections, home, local, connection, server, statuses, .. } = self;
+        self.connect().map_err(|it| RunError::Other(it.into()))?;
+        let CareAgent {
+            spec,
+            kept_sections,
+            home,
+            backup_job,
+            failures,
+            connection,
+            server,
+            statuses,
+            ..
+        } = self;
         let Some(Connection { observer, client, is_refused, .. }) = connection else {
             return Err(RunError::Other("the agent is not connected".into()));
         };
@@ -229,7 +243,8 @@ impl Platform for Agent {
             spec: &spec.spec,
             kept_sections,
             home,
-            local,
+            backup_job,
+            failures,
             observer,
             client,
             server,
@@ -242,14 +257,15 @@ impl Platform for Agent {
         Ok(turn)
     }
 
-    fn executor(&mut self) -> &mut LocalExecutor {
-        &mut self.local
+    fn own_state(&mut self) -> OwnState<'_> {
+        own_state(&mut self.failures, &self.backup_job)
     }
 
     fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration {
-        let written = run.write_state(Some(&turn), &self.local);
-        run.report_turn(&turn, &self.spec.spec, &self.statuses, &self.local);
-        run.note_write(written, &mut self.local);
+        let state = own_state(&mut self.failures, &self.backup_job);
+        let written = run.write_state(Some(&turn), &state);
+        run.report_turn(&turn, &self.spec.spec, &self.statuses, &state);
+        run.note_write(written, &mut self.failures);
         let has_acted = !turn.step.is_passive() && turn.outcome == Outcome::Done;
         let does_upkeep = self.connection.as_ref().is_some_and(|it| it.observer.does_upkeep());
         let is_filling =
@@ -260,11 +276,16 @@ impl Platform for Agent {
     async fn stop(&mut self, run: &mut Run<'_>, mut signals: StopSignals) -> Result<End, RunError> {
         (run.emit)(Event::Ending("the agent ends; the members are left as they are"));
         tokio::select! {
-            () = self.local.stop_backup_job() => {}
+            () = self.backup_job.stop() => {}
             () = signals.wait_for_signal() => {}
         }
         Ok(End::Stopped)
     }
+}
+
+/// This agent has no nodes, and so neither exits of them nor a recovery to wait for.
+fn own_state<'a>(failures: &'a mut Failures, backup_job: &'a BackupJob) -> OwnState<'a> {
+    OwnState { failures, backup_job, unreported_exits: BTreeMap::new(), is_outage_lasting: false }
 }
 
 /// One turn of the agent.
@@ -272,13 +293,14 @@ struct CareTurn<'a> {
     spec: &'a ClusterSpec,
     kept_sections: &'a [&'static str],
     home: &'a ClusterHome,
-    local: &'a mut LocalExecutor,
+    backup_job: &'a mut BackupJob,
+    failures: &'a mut Failures,
     observer: &'a mut Observer,
     client: &'a Client,
-    server: &'a mut PageServer,
+    server: &'a mut CareServer,
     metrics: std::sync::Arc<Metrics>,
     file_problem: Option<&'a str>,
-    statuses: &'a mut std::collections::BTreeMap<NodeName, LastStatus>,
+    statuses: &'a mut BTreeMap<NodeName, LastStatus>,
 }
 
 impl Executor for CareTurn<'_> {
@@ -296,7 +318,7 @@ impl Executor for CareTurn<'_> {
     fn members(&mut self, seen: &Observation) -> Members<'_> {
         let answering =
             seen.facts.external.members.iter().filter(|it| it.1.contact == Contact::Answers);
-        let client_urls: std::collections::BTreeMap<_, _> =
+        let client_urls: BTreeMap<_, _> =
             answering.filter_map(|(node, it)| Some((node.clone(), it.url.clone()?))).collect();
         let with_leader = client_urls.iter().filter(|it| seen.observed.stores.contains_key(it.0));
         Members {
@@ -309,14 +331,15 @@ impl Executor for CareTurn<'_> {
     }
 
     fn failures(&mut self) -> &mut Failures {
-        &mut self.local.failures
+        self.failures
     }
 
     async fn begin(&mut self) -> Result<Observation, RunError> {
         let seen = self.observe().await?;
-        if let Some(agents) = self.observer.agents.as_ref().filter(|_| !self.server.is_open()) {
+        if let Some(agents) = self.observer.agents.as_ref().filter(|_| !self.server.port.is_open())
+        {
             // `publish` tries again, and reports the error.
-            drop(self.server.follow(agents, &self.observer.place, &self.metrics).await);
+            drop(self.server.follow(agents, &self.observer.this_host, &self.metrics).await);
         }
         Ok(seen)
     }
@@ -327,7 +350,7 @@ impl Executor for CareTurn<'_> {
 
     fn plan(&self, seen: &Observation) -> Step {
         // Whoever has the port may be a second agent for the same upkeep.
-        if self.observer.does_upkeep() && !self.server.is_open() {
+        if self.observer.does_upkeep() && !self.server.port.is_open() {
             let what = WaitReason::Agents("spec.external.agentPort to be opened".into());
             return Step::Wait { what, since: None };
         }
@@ -360,11 +383,10 @@ impl Executor for CareTurn<'_> {
             .map(|(backup, external)| backup_job_command(self.home, backup, external))
             .map(|job| job.with_cluster_name(&ClusterName::without_namespace(&self.wanted().name)));
         if self.spec.backup.is_some() {
-            self.local.write_backup_endpoints(&urls)?;
+            self.backup_job.write_endpoints(&urls)?;
         }
-        let own = self.local.keep_backup_job(backup.zip(command), &urls, true).await;
-        self.observer.own_backup =
-            own.filter(|_| !(self.local.is_backup_standby() && is_elsewhere));
+        let own = self.backup_job.keep_running(backup.zip(command), &urls, true).await;
+        self.observer.own_backup = own.filter(|_| !(self.backup_job.is_standby() && is_elsewhere));
         Ok(self.home.update_status(self.observer.own_backup.as_ref())?)
     }
 
@@ -373,7 +395,7 @@ impl Executor for CareTurn<'_> {
             is_paused: self.spec.is_paused(),
             refused_specs: Vec::from_iter(self.file_problem.map(Fault::without_fix)),
             kept_sections: self.kept_sections.to_vec(),
-            of_reconciler: self.local.failures.problems(),
+            of_reconciler: self.failures.problems(),
             ..seen.facts.clone()
         };
         if let report::Platform::External(it) = &mut facts.platform {
@@ -388,19 +410,19 @@ impl Executor for CareTurn<'_> {
         _: &Turn,
         _: StatusWrite,
     ) -> Result<(), RunError> {
-        let Observer { roster, place, agents, own_backup, endpoints, .. } = &*self.observer;
+        let Observer { roster, this_host, agents, own_backup, endpoints, .. } = &*self.observer;
         if let Some(agents) = agents {
-            let page = Page {
+            let page = CarePage {
                 cluster: roster.list.as_ref().map(|it| it.cluster),
-                member: place.member,
+                member: this_host.member,
                 volume: None,
-                does_upkeep: place.does_upkeep,
+                does_upkeep: this_host.does_upkeep,
                 upkeep_address: agents.upkeep_address.clone(),
                 backup: own_backup.clone(),
             };
             self.server.publish(page, endpoints.data_dir.clone());
-            let served = self.server.follow(agents, place, &self.metrics).await;
-            self.local.failures.note(PAGE, served.map_err(RunError::from));
+            let served = self.server.follow(agents, this_host, &self.metrics).await;
+            self.failures.note(PAGE, served.map_err(RunError::from));
         }
         *self.statuses = seen.statuses;
         // The leader is left out, so that an election writes nothing to a disk that etcd may share.

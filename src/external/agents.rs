@@ -2,32 +2,29 @@
 //! of their backup jobs, and who does the upkeep. They cannot use keys for that, which `NOSPACE` refuses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use hyper::StatusCode;
+use hyper::Uri;
 use parking_lot::Mutex;
+use quorate_agent::BadInput;
+use quorate_agent::network::{host_of, is_local};
+use quorate_agent::port::{AGENT_PORT, PageServer, Pages, page_url, sockets_for};
 use quorate_client::TimeLimit;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::ExternalSpec;
 use quorate_cluster::{ClusterId, DataVolume, Member, MemberId, MemberList};
-use quorate_io::tls::{Listener, Tls};
+use quorate_io::tls::Tls;
 use quorate_node::home::NodeHome;
-use quorate_node::state_page::{build_response, listen, serve_pages_with_keep_alive};
 use quorate_node::wal;
 use quorate_reconcile::metrics::Metrics;
-use quorate_reconcile::metrics_page::{METRICS_PATH, metrics_response};
+use quorate_reconcile::metrics_page::METRICS_PATH;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use super::endpoints::{key_pair, load_tls};
-use crate::hosts::AGENT_PORT;
-use crate::local::BadInput;
-use crate::local::network::{host_of, is_local};
 
 /// The number is that of the page's format.
 const PAGE_PATH: &str = "/care/1";
@@ -35,7 +32,7 @@ const PAGE_PATH: &str = "/care/1";
 /// What an agent tells the others.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Page {
+pub(super) struct CarePage {
     /// The cluster whose members it sees.
     pub(super) cluster: Option<ClusterId>,
     /// The member whose data is on its host.
@@ -49,7 +46,7 @@ pub(super) struct Page {
 
 /// What this machine is to the cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct ThisHost {
     /// The member whose data is in the data directory.
     pub(super) member: Option<MemberId>,
     /// The addresses at which other agents look for this one.
@@ -65,13 +62,13 @@ pub(super) fn measure(data_dir: &Path) -> Option<DataVolume> {
     NodeHome::new(data_dir).with_data(data_dir).data_volume()
 }
 
-impl Place {
+impl ThisHost {
     /// This may wait for a name server, and reads the beginning of the member's log.
     pub(super) fn find(
         list: Option<&MemberList>,
         data_dir: Option<&Path>,
         upkeep_address: Option<&str>,
-    ) -> Place {
+    ) -> ThisHost {
         let members = || list.iter().flat_map(|it| &it.members);
         let local: Vec<_> =
             members().filter(|it| host_of_member(it).is_some_and(|it| is_local(&it))).collect();
@@ -92,13 +89,13 @@ impl Place {
         };
         let upkeep_address = upkeep_address.filter(|it| is_local(it) && !is_of_other(it));
         addresses.extend(upkeep_address.map(str::to_owned));
-        Place { member: own.map(|it| it.id), addresses, does_upkeep: upkeep_address.is_some() }
+        ThisHost { member: own.map(|it| it.id), addresses, does_upkeep: upkeep_address.is_some() }
     }
 }
 
 /// The way from this agent to the others.
 #[derive(Clone)]
-pub(super) struct Agents {
+pub(super) struct OtherAgents {
     pub(super) upkeep_address: String,
     port: u16,
     /// The certificates of both directions; `None` for plain text.
@@ -108,15 +105,15 @@ pub(super) struct Agents {
     client: Option<PeerClient>,
 }
 
-impl Agents {
-    pub(super) fn new(spec: &ExternalSpec) -> Result<Agents, BadInput> {
+impl OtherAgents {
+    pub(super) fn new(spec: &ExternalSpec) -> Result<OtherAgents, BadInput> {
         let pair = key_pair(
             ("agentCertFile", spec.agent_cert_file.as_ref()),
             ("agentKeyFile", spec.agent_key_file.as_ref()),
         );
         let tls = pair.map(|it| load_tls(spec, Some(it))).transpose()?;
         let client = PeerClient::new(tls.clone().unwrap_or_default()).keeping_connections();
-        Ok(Agents {
+        Ok(OtherAgents {
             upkeep_address: spec.upkeep_address.clone(),
             port: spec.agent_port.unwrap_or(AGENT_PORT),
             client: (tls.is_some() || !spec.uses_tls()).then_some(client),
@@ -132,97 +129,77 @@ impl Agents {
     pub(super) async fn read_pages(
         &self,
         list: Option<&MemberList>,
-        place: &Place,
-    ) -> BTreeMap<String, Page> {
+        this_host: &ThisHost,
+    ) -> BTreeMap<String, CarePage> {
         let (Some(client), Some(list)) = (&self.client, list) else { return BTreeMap::new() };
         let hosts =
             list.members.iter().filter_map(host_of_member).chain([self.upkeep_address.clone()]);
-        let hosts: BTreeSet<_> = hosts.filter(|it| !place.addresses.contains(it)).collect();
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let hosts: BTreeSet<_> = hosts.filter(|it| !this_host.addresses.contains(it)).collect();
         let pages = hosts.into_iter().map(async |host| {
-            let name = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-            let url = format!("{scheme}://{name}:{}{PAGE_PATH}", self.port);
+            let url = page_url(self.tls.is_some(), &host, self.port, PAGE_PATH);
             let answer = client.http_get(&url, TimeLimit::Answer).await.ok()?;
-            let page: Page = serde_json::from_slice(&answer.body).ok()?;
+            let page: CarePage = serde_json::from_slice(&answer.body).ok()?;
             (page.cluster == Some(list.cluster)).then_some((host, page))
         });
         join_all(pages).await.into_iter().flatten().collect()
     }
 
     /// The sockets on which this agent answers.
-    pub(super) fn sockets(&self, place: &Place) -> BTreeSet<SocketAddr> {
-        let addresses = place.addresses.iter().filter(|_| self.can_talk());
-        let ips: Option<Vec<IpAddr>> = addresses.map(|it| it.parse().ok()).collect();
-        // A machine often resolves its own name to a loopback address.
-        let ips = ips.unwrap_or_else(|| vec![Ipv4Addr::UNSPECIFIED.into()]);
-        ips.into_iter().map(|it| SocketAddr::new(it, self.port)).collect()
+    pub(super) fn sockets(&self, this_host: &ThisHost) -> BTreeSet<SocketAddr> {
+        if !self.can_talk() {
+            return BTreeSet::new();
+        }
+        sockets_for(this_host.addresses.iter(), self.port)
     }
 }
 
-/// Serves this agent's page and its metrics, until it is dropped.
+/// The server of this agent's page.
 #[derive(Default)]
-pub(super) struct PageServer {
-    /// The page as of the last turn, and the directory whose free space it tells.
-    source: Arc<Mutex<(Page, Option<PathBuf>)>>,
-    sockets: BTreeSet<SocketAddr>,
-    tasks: JoinSet<Infallible>,
-    is_open: bool,
+pub(super) struct CareServer {
+    pub(super) port: PageServer,
+    pages: CarePages,
 }
 
-impl PageServer {
-    pub(super) fn publish(&self, page: Page, data_dir: Option<PathBuf>) {
-        *self.source.lock() = (page, data_dir);
+impl CareServer {
+    /// Serves this page from now on, with the free space of `data_dir`.
+    pub(super) fn publish(&self, page: CarePage, data_dir: Option<PathBuf>) {
+        *self.pages.0.lock() = PublishedPage { page, data_dir };
     }
 
-    /// Whether the last [`Self::follow`] has got all of its sockets.
-    pub(super) fn is_open(&self) -> bool {
-        self.is_open
-    }
-
-    /// Closes the sockets. The next [`Self::follow`] opens them with the certificates of that time.
-    pub(super) async fn close(&mut self) {
-        self.tasks.shutdown().await;
-        self.sockets.clear();
-        self.is_open = false;
-    }
-
-    /// Listens on the sockets of this place, and on no others. After an error, the next call tries again.
+    /// Listens on the sockets of this host, and on no others. After an error, the next call tries again.
     pub(super) async fn follow(
         &mut self,
-        agents: &Agents,
-        place: &Place,
+        agents: &OtherAgents,
+        this_host: &ThisHost,
         metrics: &Arc<Metrics>,
     ) -> Result<(), BadInput> {
-        let wanted = agents.sockets(place);
-        if !self.sockets.is_subset(&wanted) {
-            self.close().await;
+        let sockets = agents.sockets(this_host);
+        let served = self.port.follow(&sockets, |_| agents.tls.clone(), &self.pages, metrics).await;
+        served.map_err(|why| BadInput(format!("spec.external.agentPort: {why}")))
+    }
+}
+
+#[derive(Clone, Default)]
+struct CarePages(Arc<Mutex<PublishedPage>>);
+
+/// The page as of the last turn, and the directory whose free space it tells.
+#[derive(Clone, Default)]
+struct PublishedPage {
+    page: CarePage,
+    data_dir: Option<PathBuf>,
+}
+
+impl Pages for CarePages {
+    const SUGGESTED_PATH: &str = METRICS_PATH;
+
+    async fn read(&self, uri: &Uri) -> Option<String> {
+        if uri.path() != PAGE_PATH {
+            return None;
         }
-        self.is_open = false;
-        for address in &wanted - &self.sockets {
-            let socket = listen(address)
-                .map_err(|it| BadInput(format!("spec.external.agentPort: {}", it.detail)))?;
-            let (source, metrics) = (Arc::clone(&self.source), Arc::clone(metrics));
-            let listener = Listener { socket, tls: agents.tls.clone() };
-            self.tasks.spawn(serve_pages_with_keep_alive(listener, move |request| {
-                std::future::ready(match request.uri().path() {
-                    METRICS_PATH => metrics_response(&metrics),
-                    PAGE_PATH => {
-                        let (mut page, data_dir) = source.lock().clone();
-                        // A defragmentation may begin on the strength of this, so it is measured now.
-                        page.volume = page.member.and(data_dir).and_then(|it| measure(&it));
-                        let json = serde_json::to_string(&page).unwrap_or_default();
-                        build_response(StatusCode::OK, "application/json", json)
-                    }
-                    _ => build_response(
-                        StatusCode::NOT_FOUND,
-                        "text/plain",
-                        format!("GET {METRICS_PATH}\n"),
-                    ),
-                })
-            }));
-            self.sockets.insert(address);
-        }
-        self.is_open = true;
-        Ok(())
+        let PublishedPage { mut page, data_dir } = self.0.lock().clone();
+
+        // A defragmentation may begin on the strength of this, so it is measured now.
+        page.volume = page.member.and(data_dir).and_then(|dir| measure(&dir));
+        serde_json::to_string(&page).ok()
     }
 }

@@ -2,16 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_agent::BadInput;
+use quorate_agent::kubeadm::read_kubeadm_manifest;
+use quorate_agent::network::host_of;
+use quorate_agent::passwords::read_password;
 use quorate_client::Credentials;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::spec::ExternalSpec;
 use quorate_io::tls::{KeyPairFiles, ServerTrust, Tls, TlsFile, TlsSettings};
 use quorate_plan::report::shell_word;
-
-use crate::hosts::read_kubeadm_manifest;
-use crate::local::BadInput;
-use crate::local::auth::read_password;
-use crate::local::network::host_of;
 
 /// Where kubeadm has the static pod of etcd.
 pub(crate) const KUBEADM_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";

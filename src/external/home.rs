@@ -1,14 +1,13 @@
 //! The home of an agent of external members. It has no nodes, only the files of the agent and of its
 //! backup job, and `external.json` with the last member list.
 
+use quorate_agent::home::status_files::StoredStatus;
+use quorate_agent::home::{CARE_FILE, ClusterHome};
+use quorate_agent::passwords::read_password;
 use quorate_cluster::MemberList;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::spec::{BackupSpec, ExternalSpec};
 use serde::{Deserialize, Serialize};
-
-use crate::local::auth::read_password;
-use crate::local::home::ClusterHome;
-use crate::local::status_files::StoredStatus;
 
 /// With this list, the members are still found when all endpoints of the spec have been replaced.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,12 +16,7 @@ pub(super) struct LastMembers {
 }
 
 impl StoredStatus for LastMembers {
-    const FILE_NAME: &'static str = "external.json";
-}
-
-/// Whether this is the home of an agent of external members.
-pub(crate) fn is_care_home(home: &ClusterHome) -> bool {
-    home.dir().join(LastMembers::FILE_NAME).exists()
+    const FILE_NAME: &'static str = CARE_FILE;
 }
 
 /// The command of the backup job, with the certificates and the password of the agent.

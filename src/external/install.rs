@@ -3,23 +3,24 @@
 
 use std::path::Path;
 
+use quorate_agent::cluster_file::{self, SpecSource};
+use quorate_agent::finding::Finding;
+use quorate_agent::home::{care_home, host_home, is_host_home};
+use quorate_agent::install::{self, Change, TEXT_MODE};
+use quorate_agent::paths::{CLUSTER_FILE, HOST_HOMES_DIR};
+use quorate_agent::{BadInput, RunError};
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
 use quorate_io::sockets::{check_free, describe_listen_error, find_listening_process};
 
+use super::Observer;
 use super::succession::Successor;
-use super::{Observer, default_home};
-use crate::hosts::install::{self, CLUSTER_FILE};
-use crate::hosts::is_host_home;
-use crate::local::RunError;
-use crate::local::cluster_file::{self, SpecSource};
-use crate::local::finding::Finding;
 
 /// Checks that the agent would find the cluster that the file means, and could do its work.
 pub(crate) async fn check_host(
     file: &EtcdCluster,
     source: Option<SpecSource<'_>>,
 ) -> Result<Vec<Finding>, RunError> {
-    let home = default_home(&file.metadata.name);
+    let home = care_home(&file.metadata.name);
     let Successor { spec: cluster, kept_sections } =
         &Successor::in_home(file, &home).map_err(|error| SpecSource::spec_error(source, error))?;
     let kept = kept_sections.iter().map(|section| {
@@ -37,10 +38,10 @@ pub(crate) async fn check_host(
         .filter(|it| it.spec.external.is_none() || it.metadata.name != cluster.metadata.name)
     {
         let name = other.metadata.name;
-        let runs_members = is_host_home(&crate::hosts::run::default_home(&name));
+        let runs_members = is_host_home(&host_home(&name));
         let down = if runs_members { "quorate down --delete-data" } else { "quorate down" };
         let task = if other.spec.external.is_none() { "runs a member of" } else { "cares for" };
-        return Err(crate::local::BadInput(format!(
+        return Err(BadInput(format!(
             "{CLUSTER_FILE} is the file of an agent that {task} {name}; to give that up on this host, run \
              `{down}` and delete the file"
         ))
@@ -61,8 +62,8 @@ pub(crate) async fn check_host(
         ))),
     }
     if let Some(agents) = &observer.agents {
-        let own_pid = install::agent_pid();
-        for address in agents.sockets(&observer.place) {
+        let own_pid = install::service::agent_pid();
+        for address in agents.sockets(&observer.this_host) {
             let is_own = || find_listening_process(address).is_some_and(|it| Some(it.0) == own_pid);
             if let Some(error) = check_free(address).err().filter(|_| !is_own()) {
                 findings.push(Finding::Error(format!(
@@ -78,7 +79,7 @@ pub(crate) async fn check_host(
             )));
         }
     }
-    if observer.place.member.is_none() && seen.observed.members.known().is_some() {
+    if observer.this_host.member.is_none() && seen.observed.members.known().is_some() {
         findings.push(Finding::Note(
             "spec.external.dataDir has no member's data on this host, so this agent measures no disk for a \
              defragmentation"
@@ -95,4 +96,12 @@ pub(crate) fn carry_over(spec: &mut ClusterSpec) {
     if let Some(former) = install::read_installed_care_spec() {
         (spec.backup, spec.maintenance) = (former.backup, former.maintenance);
     }
+}
+
+/// The changes that install the agent, whose file has this text.
+pub(crate) fn plan_changes(text: &str) -> Result<Vec<Change>, RunError> {
+    let homes_dir = Some(Path::new(HOST_HOMES_DIR)).filter(|it| !it.is_dir());
+    let mut changes = Vec::from_iter(homes_dir.map(|it| Change::CreateDir(it.to_owned())));
+    changes.extend(Change::write(CLUSTER_FILE, text, TEXT_MODE));
+    install::add_program_and_unit(changes)
 }

@@ -19,7 +19,5 @@ mod samples;
 mod succession;
 
 pub(crate) use endpoints::{Endpoints, KUBEADM_MANIFEST, Kubeadm};
-pub(crate) use home::{backup_job_command, is_care_home};
+pub(crate) use home::backup_job_command;
 pub(crate) use observer::{Observation, Observer};
-
-pub(crate) use crate::hosts::install::care_home as default_home;

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_agent::BadInput;
+use quorate_agent::home::ClusterHome;
+use quorate_agent::run::LastStatus;
 use quorate_client::{Client, Status};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::EtcdCluster;
@@ -22,14 +25,12 @@ use quorate_reconcile::history::{ObservationHistory, Readings};
 use quorate_reconcile::rollout::RolloutReadings;
 use quorate_reconcile::stalls::STALL_MS;
 
-use super::agents::{Agents, Page, Place, measure};
+use super::agents::{CarePage, OtherAgents, ThisHost, measure};
 use super::home::LastMembers;
 use super::roster::{Answers, Failure, FailureKind, Roster};
 use super::samples::{MemberSamples, Samples};
 use super::{Endpoints, KUBEADM_MANIFEST};
-use crate::local::home::ClusterHome;
-use crate::local::{BadInput, LastStatus};
-use crate::top::escape;
+use crate::visible_text::escape;
 
 /// How long a member may take to answer. It is etcdctl's time to connect.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,8 +53,8 @@ pub(crate) struct Observer {
     pub(crate) own_backup: Option<BackupStatus>,
     pub(super) roster: Roster,
     pub(super) history: ObservationHistory,
-    pub(super) agents: Option<Agents>,
-    pub(super) place: Place,
+    pub(super) agents: Option<OtherAgents>,
+    pub(super) this_host: ThisHost,
     pub(super) purpose: Purpose,
     placed_at: Option<Timestamp>,
     samples: Samples,
@@ -65,7 +66,7 @@ pub(super) enum Purpose {
     /// A command that looks once.
     Command,
     /// A page, which a person watches for a while.
-    Page,
+    CarePage,
     Agent,
 }
 
@@ -80,7 +81,7 @@ pub(crate) struct Observation {
     pub(crate) unknown: Vec<String>,
     /// The mistake in a command's options that has kept it from seeing the cluster, with its fix.
     pub(crate) mistake: Option<String>,
-    pub(super) pages: BTreeMap<String, Page>,
+    pub(super) pages: BTreeMap<String, CarePage>,
 }
 
 impl Borrow<Observed> for Observation {
@@ -106,8 +107,8 @@ impl Observer {
             own_backup: None,
             history: ObservationHistory::default(),
             agents: None,
-            place: Place::default(),
-            purpose: Purpose::Page,
+            this_host: ThisHost::default(),
+            purpose: Purpose::CarePage,
             placed_at: None,
             samples: Samples::default(),
             endpoints,
@@ -127,7 +128,8 @@ impl Observer {
             if was_reset { ", or join this node again if kubeadm has reset it" } else { "" };
         let in_spec = |BadInput(it)| BadInput(format!("spec.external.{it}{or_join}"));
         let mut observer = Observer::new(Endpoints::of_spec(spec).map_err(in_spec)?);
-        (observer.wanted, observer.agents) = (wanted, Some(Agents::new(spec).map_err(in_spec)?));
+        (observer.wanted, observer.agents) =
+            (wanted, Some(OtherAgents::new(spec).map_err(in_spec)?));
         observer.roster.pinned = spec.cluster();
         // Without the list, the endpoints of the spec still lead to the members.
         observer.roster.list =
@@ -138,10 +140,10 @@ impl Observer {
     /// The step of the agent on this host.
     pub(crate) fn next_step(&self, seen: &Observation) -> Step {
         match &seen.facts.external.agents {
-            Some(agents) if self.place.does_upkeep && agents.dissenters.is_empty() => {
+            Some(agents) if self.this_host.does_upkeep && agents.dissenters.is_empty() => {
                 care::next_step(&self.wanted, &seen.observed).into()
             }
-            Some(_) if self.place.does_upkeep => Step::Wait {
+            Some(_) if self.this_host.does_upkeep => Step::Wait {
                 what: WaitReason::Agents("all agents to have the same file".into()),
                 since: None,
             },
@@ -151,7 +153,7 @@ impl Observer {
 
     /// Whether the agent on this host is the one that does the upkeep.
     pub(crate) fn does_upkeep(&self) -> bool {
-        self.place.does_upkeep
+        self.this_host.does_upkeep
     }
 
     /// Observes for a command that does so only once: twice, and longer if that leaves a doubt.
@@ -182,7 +184,8 @@ impl Observer {
         {
             let upkeep_address = self.agents.as_ref().map(|it| it.upkeep_address.as_str());
             if upkeep_address.is_some() || self.endpoints.data_dir.is_some() {
-                self.place = Place::find(list, self.endpoints.data_dir.as_deref(), upkeep_address);
+                self.this_host =
+                    ThisHost::find(list, self.endpoints.data_dir.as_deref(), upkeep_address);
             }
             self.placed_at = Some(asked_at);
         }
@@ -191,13 +194,13 @@ impl Observer {
         let is_quiet =
             self.purpose == Purpose::Agent && answering.len() == roster.members().count();
         let interval_ms = if is_quiet { SLOW_SAMPLE_MS } else { FAST_SAMPLE_MS };
-        let pages = async { Some(self.agents.as_ref()?.read_pages(list, &self.place).await) };
+        let pages = async { Some(self.agents.as_ref()?.read_pages(list, &self.this_host).await) };
         let samples = self.samples.take(&self.client, &answering, asked_at, interval_ms);
         let (pages, ()) = Box::pin(async { tokio::join!(pages, samples) }).await;
         self.conclude(&answers, pages.unwrap_or_default())
     }
 
-    fn conclude(&mut self, answers: &Answers, pages: BTreeMap<String, Page>) -> Observation {
+    fn conclude(&mut self, answers: &Answers, pages: BTreeMap<String, CarePage>) -> Observation {
         let (mut unknown, now) = (Vec::new(), Clock.steady_now());
         let (mut members, mut statuses, mut notes) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -356,19 +359,19 @@ impl Observer {
 
     fn judge_agents(
         &self,
-        pages: &BTreeMap<String, Page>,
+        pages: &BTreeMap<String, CarePage>,
         unknown: &mut Vec<String>,
     ) -> Option<AgentFacts> {
-        let Agents { upkeep_address, .. } = self.agents.as_ref()?;
+        let OtherAgents { upkeep_address, .. } = self.agents.as_ref()?;
         let can_talk = self.agents.as_ref()?.can_talk();
-        if !can_talk && !self.place.does_upkeep {
+        if !can_talk && !self.this_host.does_upkeep {
             unknown.push(format!("whether an agent runs at {upkeep_address}, because spec.external has no agentCertFile"));
         }
         let claims = || pages.iter().filter(|it| it.1.does_upkeep);
         Some(AgentFacts {
             is_upkeep_missing: can_talk
                 && self.roster.list.is_some()
-                && !self.place.does_upkeep
+                && !self.this_host.does_upkeep
                 && claims().next().is_none(),
             dissenters: claims()
                 .filter(|it| it.1.upkeep_address != *upkeep_address)
@@ -379,7 +382,7 @@ impl Observer {
     }
 
     /// The job that works, or else the one with a problem. This host's comes first.
-    fn best_backup(&self, pages: &BTreeMap<String, Page>) -> Option<BackupStatus> {
+    fn best_backup(&self, pages: &BTreeMap<String, CarePage>) -> Option<BackupStatus> {
         let all = self.own_backup.iter().chain(pages.values().filter_map(|it| it.backup.as_ref()));
         all.min_by_key(|it| (!it.ready, it.problem.is_none())).cloned()
     }
@@ -429,7 +432,7 @@ impl Observer {
         answers: &Answers,
         facts: &ExternalFacts,
         statuses: &BTreeMap<NodeName, Status>,
-        pages: &BTreeMap<String, Page>,
+        pages: &BTreeMap<String, CarePage>,
     ) -> Observed {
         let (now, members) = (Clock.steady_now(), answers.members.clone());
         let cluster =
@@ -468,7 +471,7 @@ impl Observer {
                     )
                 },
             );
-            let volume = if self.place.member == Some(entry.id) {
+            let volume = if self.this_host.member == Some(entry.id) {
                 self.endpoints.data_dir.as_deref().and_then(measure)
             } else {
                 pages.values().find(|it| it.member == Some(entry.id)).and_then(|it| it.volume)

@@ -1,11 +1,10 @@
 //! What the home of an agent of external members adds to its file: the backups and the encryption in
 //! force for which the file has no section.
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::{ClusterHome, is_care_home};
 use quorate_cluster::Defaults;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster, SpecError};
-
-use super::home::is_care_home;
-use crate::local::home::ClusterHome;
 
 /// What comes into force if a file is accepted.
 pub(crate) struct Successor {
@@ -17,7 +16,11 @@ pub(crate) struct Successor {
 impl Successor {
     /// The successor of the spec of which the home has a copy.
     pub(crate) fn in_home(file: &EtcdCluster, home: &ClusterHome) -> Result<Successor, SpecError> {
-        let in_force = if is_care_home(home) { home.read_spec_in_force(&file.spec)? } else { None };
+        let in_force = if is_care_home(home) {
+            last_spec::read_spec_in_force(home, &file.spec)?
+        } else {
+            None
+        };
         Successor::of(file, in_force.as_ref())
     }
 

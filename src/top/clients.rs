@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_io::proto::quoratepb::{ClientCounters, ClientUsage};
 use serde::Serialize;
 
-use super::names::escape;
 use super::report::per_second;
+use crate::visible_text::escape;
 
 /// In the order of clients, this many bytes a second weigh as much as one call a second, or one
 /// watch. It is the size of a typical object of Kubernetes.

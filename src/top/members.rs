@@ -9,8 +9,8 @@ use quorate_cluster::{ClusterId, MemberList, Role, with_root_cause};
 use quorate_io::clock::{Clock, Moment};
 
 use super::error::TopError;
-use super::names::escape;
 use crate::access::{self, Endpoint};
+use crate::visible_text::escape;
 
 /// A follower that is further behind has outdated keys, so the leader is the better choice.
 const MAX_LAG_ENTRIES: u64 = 1000;

@@ -14,7 +14,6 @@ mod error;
 mod etcd;
 mod file;
 mod members;
-mod names;
 mod report;
 
 use std::path::PathBuf;
@@ -24,7 +23,6 @@ use std::time::Duration;
 pub(crate) use clients::ClientLoad;
 pub(crate) use error::TopError;
 pub(crate) use file::report_on_file;
-pub(crate) use names::{escape, parse_prefix, parse_separators};
 pub(crate) use report::{Report, Row, Source, Usage};
 
 use self::engine::EngineSource;

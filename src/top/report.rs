@@ -9,7 +9,7 @@ use quorate_io::proto::quoratepb::{Amounts, KeyUsage, UsageRow};
 use serde::Serialize;
 
 use super::clients::ClientLoad;
-use super::names::escape;
+use crate::visible_text::escape;
 
 /// What fills a store, and who loads it. All names are escaped, and what is unknown is `None`.
 #[derive(Debug, Serialize)]

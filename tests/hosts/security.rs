@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use age::secrecy::ExposeSecret;
-use quorate::local::tls_files::read_bundle;
+use quorate_agent::home::tls_files::read_bundle;
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::time::parse_time;

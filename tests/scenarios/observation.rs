@@ -3,8 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use quorate::local::home::ClusterHome;
-use quorate::local::{LocalExecutor, LocalTurn};
+use quorate::machine::nodes::LocalNodes;
+use quorate::machine::single::LocalTurn;
+use quorate_agent::home::ClusterHome;
 use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spec};
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
 use quorate_reconcile::{Outcome, carry_out};
@@ -152,7 +153,7 @@ fn safety_6_a_step_planned_before_another_failure_is_refused(engine: Engine) {
     cluster.kill_up();
     let wanted = wanted(&cluster);
     let home = ClusterHome::new(cluster.home.path());
-    let mut local = LocalExecutor::new(home.clone(), quorate::local::Engine::Embedded);
+    let mut local = LocalNodes::new(home.clone(), quorate::machine::nodes::Engine::Embedded);
     let node = cluster.follower();
     let member = MemberId(cluster.member_id(&node));
     let request = ReplaceRequest { member: Some(member), at: Timestamp(0) };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::local::tls_files::{read_bundle, write_bundle};
+use quorate_agent::home::tls_files::{read_bundle, write_bundle};
 use quorate_client::Client;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_testkit::cluster::{Cluster, verify_at};

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use quorate::local::home::RecordFile;
+use quorate_agent::home::RecordFile;
 use quorate_cluster::LedgerReason;
 use quorate_testkit::wait::now;
 

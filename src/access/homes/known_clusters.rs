@@ -11,21 +11,18 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_agent::cluster_file::{LoadedSpec, canonical_file_path, last_spec};
+use quorate_agent::home::{ClusterHome, RecordFile, UpInvocation, is_care_home, is_host_home};
+use quorate_agent::home_hints::{self, HomeHint};
+use quorate_agent::paths::real_path;
 use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId, with_causes};
 
 use super::{HOMES_DIR, ask_for_home, next_command};
 use crate::access::{Progress, Result, refuse};
-use crate::external::is_care_home;
-use crate::hosts::is_host_home;
-use crate::local::cluster_file::{LoadedSpec, canonical_file_path};
-use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
-use crate::local::home_hints;
-use crate::local::home_hints::HomeHint;
-use crate::local::last_spec;
-use crate::local::process_discovery::{
-    DiscoveredProcess, describe_processes, discover_processes, real_path,
+use crate::machine::nodes::process_discovery::{
+    DiscoveredProcess, describe_processes, discover_processes,
 };
 
 /// A cluster whose home or processes were found on this machine.

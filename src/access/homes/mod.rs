@@ -11,16 +11,16 @@ pub(crate) mod unnamed;
 
 use std::path::{Path, PathBuf};
 
+use quorate_agent::cluster_file::{
+    DEFAULT_CLUSTER_NAME, LoadedSpec, canonical_file_path, last_spec, read_spec,
+};
+use quorate_agent::home::{ClusterHome, RecordFile, care_home, is_care_home};
+use quorate_agent::paths::real_path;
+
 use self::known_clusters::KnownCluster;
 use self::next_command::shell_quote;
 use super::{AccessError, BadInput, HomeSelector, Intent, Result, causing, refuse};
-use crate::external::{self, is_care_home};
-use crate::local::cluster_file::{
-    DEFAULT_CLUSTER_NAME, LoadedSpec, canonical_file_path, read_spec,
-};
-use crate::local::home::{ClusterHome, RecordFile};
-use crate::local::last_spec;
-use crate::local::process_discovery::{describe_processes, discover_processes_in, real_path};
+use crate::machine::nodes::process_discovery::{describe_processes, discover_processes_in};
 
 /// The subdirectory of the current directory in which new homes are created.
 const HOMES_DIR: &str = ".quorate";
@@ -45,7 +45,7 @@ pub(crate) fn find_home_of_spec(
     } else if loaded.spec.spec.external.is_some() {
         let name = &loaded.spec.metadata.name;
         let found = known.iter().find(|it| it.name == *name && is_care_home(&it.home));
-        found.map_or_else(|| external::default_home(name), |it| it.home.clone())
+        found.map_or_else(|| care_home(name), |it| it.home.clone())
     } else {
         let default_home = default_home(&loaded.spec.metadata.name)?;
         // If no cluster was ever founded in the default home, the cluster may still have a home

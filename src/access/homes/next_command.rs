@@ -3,13 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_agent::cluster_file::{DEFAULT_CLUSTER_NAME, last_spec};
+use quorate_agent::home::{ClusterHome, UpInvocation};
+use quorate_agent::paths::real_path;
 use quorate_node::data::EngineKind;
 use quorate_plan::report::shell_word;
-
-use crate::local::cluster_file::DEFAULT_CLUSTER_NAME;
-use crate::local::home::{ClusterHome, UpInvocation};
-use crate::local::last_spec;
-use crate::local::process_discovery::real_path;
 
 /// The `quorate up` command that starts a stopped cluster again, with the same options as before.
 ///

@@ -1,13 +1,12 @@
 //! Checks that a cluster can spare the data that a restore of set-aside data would replace.
 
+use quorate_agent::BadInput;
+use quorate_agent::home::{ClusterHome, is_host_home};
 use quorate_cluster::{Disk, NodeName, quorum};
 use quorate_node::home::{NodeHome, SetAside};
 
 use super::next_command;
 use crate::access::{Result, refuse};
-use crate::hosts::is_host_home;
-use crate::local::BadInput;
-use crate::local::home::ClusterHome;
 
 /// Returns an error if the cluster would have no quorum after `set_aside` is restored on `node`.
 ///

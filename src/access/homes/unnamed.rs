@@ -8,15 +8,14 @@
 
 use std::net::IpAddr;
 
+use quorate_agent::cluster_file::last_spec;
+use quorate_agent::home::{ClusterHome, is_care_home, is_host_home};
+use quorate_agent::paths::real_path;
+
 use super::known_clusters::{self, KnownCluster};
 use super::next_command::shell_quote;
 use super::{HOMES_DIR, ask_for_home};
 use crate::access::{Intent, Result, causing, refuse};
-use crate::external::is_care_home;
-use crate::hosts::is_host_home;
-use crate::local::home::ClusterHome;
-use crate::local::last_spec;
-use crate::local::process_discovery::real_path;
 
 const DEFAULT_PORT: &str = "2379";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_agent::home::ClusterHome;
 use quorate_client::Client;
 use quorate_cluster::with_causes;
 use quorate_io::clock::{Clock, Moment};
@@ -13,7 +14,6 @@ use super::page::{ClusterPage, MemberRow};
 use crate::access::external::ExternalSource;
 use crate::access::observer::{ClusterState, Observer};
 use crate::access::{HomeReport, Result, refuse};
-use crate::local::home::ClusterHome;
 
 const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_PLANNED_STEPS: usize = 12;

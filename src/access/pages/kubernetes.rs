@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use quorate_agent::home::step_log::PastStep;
 use quorate_client::Client;
 use quorate_client::peer::http_get;
 use quorate_cluster::tls::TlsMode;
@@ -18,7 +19,6 @@ use quorate_operator::resource::ClusterObject;
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
 use crate::access::{Kubernetes, ResourceReport, Result, causing, refuse};
-use crate::local::step_log::PastStep;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a list of Events is used again while the status is the same. The API server has no cache for them.

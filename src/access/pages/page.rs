@@ -1,5 +1,6 @@
 //! What the browser gets of a cluster. Only the page's own script reads this JSON, so it may change in any release.
 
+use quorate_agent::home::step_log::StepLog;
 use quorate_client::{Buckets, MemberMetrics};
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
@@ -8,8 +9,6 @@ use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{DataVolume, MemberId, Role, Timestamp};
 use quorate_plan::report::{ClusterHealth, NodeHealth, ProblemKind, ProblemView, Severity};
 use serde::Serialize;
-
-use crate::local::step_log::StepLog;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]

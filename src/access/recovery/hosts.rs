@@ -3,6 +3,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
+use quorate_agent::home::ClusterHome;
 use quorate_cluster::spec::Engine;
 use quorate_cluster::{ClusterId, Exit, ExitKind, LogEnd, NodeName};
 use quorate_io::clock::Clock;
@@ -18,10 +19,9 @@ use super::{
     tell_salvage_report, wait_for_new_cluster,
 };
 use crate::access::{BadInput, Home, Progress, Result, bail, observe_quorum, refuse, tell};
-use crate::hosts::{
+use crate::machine::hosts::{
     BackupReach, HostObservation, HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest,
 };
-use crate::local::home::ClusterHome;
 
 /// How long the agent may be down before the command stops waiting. systemd restarts it sooner.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
+use quorate_agent::cluster_file::last_spec;
 use quorate_cluster::ReadResult;
 use quorate_node::home::ProcessRef;
 use quorate_plan::recovery::{PAUSED, RecoveryChoice};
@@ -12,14 +13,14 @@ use super::{
     refuse_second_command, tell_salvage_report, wait_for_new_cluster,
 };
 use crate::access::{AccessError, BadInput, Home, Result, bail, refuse, tell};
-use crate::local::{Engine, LocalError, LocalExecutor, LocalRecoveryRequest, last_spec};
+use crate::machine::nodes::{Engine, LocalError, LocalNodes, LocalRecoveryRequest};
 
 pub(super) async fn survey(home: &Home, wish: &Wish) -> Result<Answer> {
     let files = &home.files;
     let (spec, wanted) =
         (last_spec::read_spec(files)?.0.spec, last_spec::read_wanted(files, &home.record)?);
     // The executor starts nothing here, so it does not matter which engine it is given.
-    let mut executor = LocalExecutor::new(files.clone(), Engine::Embedded);
+    let mut executor = LocalNodes::new(files.clone(), Engine::Embedded);
     let (seen, mut remains) =
         executor.read_remains(&wanted).await.map_err(|error| match error {
             LocalError::Restore(why) => BadInput(why).into(),

@@ -21,11 +21,11 @@ use serde::Serialize;
 pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
 #[cfg(test)]
 pub(crate) use self::ways::describe_ways;
-use super::{Cluster, Home, Resource, Result, Unsupported, bail, causing, refuse, tell};
-use crate::hosts::RecoveryRequest;
-use crate::local::SALVAGE_REPORT_FILE;
-use crate::local::home::ClusterHome;
+use quorate_agent::home::ClusterHome;
 
+use super::{Cluster, Home, Resource, Result, Unsupported, bail, causing, refuse, tell};
+use crate::machine::hosts::RecoveryRequest;
+use crate::machine::nodes::SALVAGE_REPORT_FILE;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a person learns what is still waited for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +72,7 @@ pub(crate) struct Survey {
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(crate) enum Document {
-    Machine(Box<crate::local::Remains>),
+    Machine(Box<crate::machine::nodes::Remains>),
     Hosts(Box<hosts::Remains>),
     Kubernetes(serde_json::Value),
 }

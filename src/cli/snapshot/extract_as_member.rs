@@ -7,6 +7,7 @@ use std::path::absolute;
 use std::process::{Command, Stdio};
 
 use clap::ValueEnum;
+use quorate_agent::own_program::{is_denied, own_command_as_member};
 use quorate_backup::Scratch;
 use quorate_node::home::{NodeHome, User};
 use rustix::fs::{Mode, OFlags};
@@ -16,8 +17,6 @@ use super::extract::Args;
 use super::output::{OutputFile, parent_dir};
 use crate::cli::backup::{ScratchGuard, run_interruptibly};
 use crate::cli::prelude::*;
-use crate::local::member_user::is_denied;
-use crate::local::process::own_command_as_member;
 
 const FILE_NAMES: [&str; 2] = ["extracted.db", "extracted-uncertain.db"];
 

@@ -22,9 +22,8 @@ use super::output::OutputFormat;
 use super::prelude::*;
 use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
 use super::view::{screen_size, terminal_width};
-use crate::top::{
-    Grouping, Options, Report, Session, TopError, parse_prefix, parse_separators, report_on_file,
-};
+use crate::top::{Grouping, Options, Report, Session, TopError, report_on_file};
+use crate::visible_text::{parse_prefix, parse_separators};
 
 /// The default interval of the first report, which a person waits for, and that of each refresh.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate::local::tls_files::read_bundle;
+use quorate_agent::home::tls_files::read_bundle;
 use quorate_client::Client;
 use quorate_io::tls::managed::{BundleName, Bundles, Purpose};
 use tonic::transport::{Channel, Endpoint};

@@ -195,7 +195,7 @@ impl Cluster {
         ReadResult::Known(MemberList { cluster: CLUSTER_ID, members, leader })
     }
 
-    /// Follows the table in `src/hosts/conclude.rs`.
+    /// Follows the table in `src/machine/hosts/observe/conclude.rs`.
     fn observe_node(&self, i: usize, view: View) -> ObservedNode {
         let host = &self.hosts[i];
         let has_page = !host.is_silent && view != View::WithoutPageOf(i);

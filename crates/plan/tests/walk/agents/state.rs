@@ -1,5 +1,5 @@
 //! The agents beside the cluster, and all that can happen to both. An agent uses its `Authority` as
-//! `src/hosts/act.rs` does.
+//! `src/machine/hosts/act.rs` does.
 
 use quorate_cluster::Timestamp;
 use quorate_plan::Step;

@@ -1,0 +1,69 @@
+//! Writes and reads `spec.yaml`, the copy of the cluster file that `quorate up` keeps in the
+//! cluster's home. Commands such as `quorate status` read it, because the user does not name the
+//! cluster file again for them.
+
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::spec::{ClusterSpec, EtcdCluster, SpecError, parse_saved_spec};
+use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::yaml::to_yaml_text;
+use quorate_cluster::{Defaults, Wanted};
+
+use super::SpecSource;
+use crate::home::{ClusterHome, RecordFile};
+use crate::{BadInput, RunError};
+
+/// The name of the copy in the home directory.
+pub const FILE_NAME: &str = "spec.yaml";
+
+/// Writes the spec that `up` uses from now on, in place of the previous one.
+pub fn write_spec(home: &ClusterHome, spec: &EtcdCluster) -> Result<(), RunError> {
+    let text = to_yaml_text(spec).map_err(|it| RunError::Other(it.into()))?;
+    home.write_text(FILE_NAME, &text)?;
+    Ok(())
+}
+
+/// The desired state of the cluster: the copy with its defaults filled in, and with the ports that
+/// `up` chose and wrote into `record_file`, in the present stage of TLS.
+pub fn read_wanted(home: &ClusterHome, record_file: &RecordFile) -> Result<Wanted, RunError> {
+    let (spec, text) = read_spec(home)?;
+    let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
+    let (mut wanted, _) = super::resolve_spec(&spec, Some(source), Some(record_file))?;
+    wanted.follow_defaults(home.read_defaults()?.unwrap_or(Defaults::Safe));
+    home.follow_standby_record(&mut wanted);
+    Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
+}
+
+/// The spec in force, without its defaults filled in, and its text.
+pub fn read_spec(home: &ClusterHome) -> Result<(EtcdCluster, String), RunError> {
+    let path = home.dir().join(FILE_NAME);
+    let text = std::fs::read_to_string(&path).map_err(|it| RunError::Failed {
+        what: format!("cannot read {} (`quorate up` writes it)", path.display()),
+        source: it.into(),
+    })?;
+    let name = path.display().to_string();
+    let saved = parse_saved_spec(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    // The copy of an agent still has the sections that only end something.
+    Ok((EtcdCluster { spec: saved.spec.succeeding(None), ..saved }, text))
+}
+
+/// The copy of the spec in force. If that is lost, the file has to say what becomes of each
+/// protection of which the home has a trace.
+pub fn read_spec_in_force(
+    home: &ClusterHome,
+    file: &ClusterSpec,
+) -> Result<Option<ClusterSpec>, SpecError> {
+    if let Ok((saved, _)) = read_spec(home) {
+        return Ok(Some(saved.spec));
+    }
+
+    let has_tls = matches!(home.read_status::<TlsStatus>(), Ok(Some(tls)) if tls.uses_tls());
+    let has_backups = matches!(home.read_status::<BackupStatus>(), Ok(Some(_)));
+    let path = match &file.backup {
+        _ if has_tls && file.tls.is_none() => "spec.tls",
+        None if has_backups => "spec.backup",
+        _ => return Ok(None),
+    };
+    let copy = home.dir().join(FILE_NAME);
+    let what = format!("this is in force, and its copy in {} is lost", copy.display());
+    Err(SpecError::at(path, what, "write the section again"))
+}

@@ -1,0 +1,173 @@
+//! Reads the cluster file, the YAML file in which the user describes a cluster, and fills in its
+//! defaults.
+
+pub mod last_spec;
+pub mod null_fields;
+pub(crate) mod watcher;
+
+use std::fs::File;
+use std::io::{Read, stdin};
+use std::path::{Path, PathBuf};
+
+use quorate_cluster::Wanted;
+use quorate_cluster::spec::{self, EtcdCluster};
+use quorate_cluster::text::{self, MAX_FILE_BYTES};
+
+use crate::home::RecordFile;
+use crate::paths::real_path;
+use crate::{BadInput, RunError, network};
+
+/// The name of the default cluster, which `quorate up` runs without a cluster file: three nodes on
+/// loopback.
+pub const DEFAULT_CLUSTER_NAME: &str = "local";
+
+/// Reads the bytes of a cluster file; `-` is standard input.
+///
+/// At most one byte more than the allowed size is read. The parser then refuses the file as too
+/// large, and a user who names a huge file or a device by mistake does not fill the memory.
+fn read_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
+    let limit = MAX_FILE_BYTES as u64 + 1;
+    let mut bytes = Vec::new();
+    if path == Path::new("-") {
+        stdin().take(limit).read_to_end(&mut bytes)?;
+    } else {
+        File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+/// As [`read_bytes`], with an error that names the file.
+pub fn read_file(path: &Path) -> Result<Vec<u8>, BadInput> {
+    read_bytes(path).map_err(|e| BadInput(format!("{}: cannot be read ({e})", path.display())))
+}
+
+/// The absolute path of a file, so that paths which were given in different directories can be
+/// compared. Symbolic links in the path of its directory are resolved. If the file itself is a
+/// symbolic link, the path of the link is returned, because the link may later point to a newer
+/// version of the file.
+pub fn canonical_file_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    match (path.parent(), path.file_name()) {
+        (Some(folder), Some(name)) => real_path(folder).join(name),
+        _ => path,
+    }
+}
+
+/// The cluster file that a spec was read from: the path as the user wrote it, and the text that was
+/// read. Error messages use both to name the file and the line of a wrong field.
+#[derive(Clone, Copy, Debug)]
+pub struct SpecSource<'a> {
+    /// The path as the user wrote it.
+    pub path: &'a Path,
+    /// What was read from it.
+    pub text: &'a str,
+}
+
+impl SpecSource<'_> {
+    /// The error for an invalid spec. It is one line, which also names the file and the position in
+    /// it, unless `source` is `None`.
+    pub fn spec_error(source: Option<SpecSource<'_>>, error: spec::SpecError) -> RunError {
+        let text = match source {
+            Some(SpecSource { path, text }) => {
+                error.in_file(&path.display().to_string(), text).to_string()
+            }
+            None => format!("quorate up: {error}"),
+        };
+        BadInput(text).into()
+    }
+}
+
+/// A spec, and the cluster file that it was read from. The default cluster has no file, so its
+/// `file` is `None` and its `text` is empty.
+pub struct LoadedSpec<'a> {
+    /// The spec as it is written.
+    pub spec: EtcdCluster,
+    file: Option<&'a Path>,
+    text: String,
+}
+
+impl LoadedSpec<'_> {
+    /// The cluster file. `None` for the default cluster.
+    pub fn source(&self) -> Option<SpecSource<'_>> {
+        self.file.map(|path| SpecSource { path, text: &self.text })
+    }
+}
+
+/// Reads the spec in a cluster file (`-` is standard input). If `file` is `None`, returns the spec
+/// of the default cluster.
+pub fn read_spec(file: Option<&Path>) -> Result<LoadedSpec<'_>, RunError> {
+    let Some(path) = file else {
+        let spec = spec::default_local_cluster(DEFAULT_CLUSTER_NAME);
+        return Ok(LoadedSpec { spec, file: None, text: String::new() });
+    };
+    let name = path.display();
+    let bytes = read_bytes(path).map_err(|e| {
+        BadInput(format!("{name}: cannot be read ({e}); give a file that holds an EtcdCluster"))
+    })?;
+    let (spec, text) = parse_spec(bytes, path)?;
+    Ok(LoadedSpec { spec, file, text })
+}
+
+/// Parses the bytes of a cluster file. Returns the spec and the decoded text. `path` is only used
+/// in error messages.
+pub fn parse_spec(bytes: Vec<u8>, path: &Path) -> Result<(EtcdCluster, String), RunError> {
+    let name = path.display().to_string();
+    let text = text::decode_text(&bytes).map_err(|e| BadInput(format!("{name}: {e}")))?;
+    let spec = spec::parse_cluster_file(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    Ok((spec, text))
+}
+
+/// Fills in the defaults of a spec, which gives the desired state of the cluster. Also returns the
+/// content that `cluster.json` must have for it. Nothing is written to disk.
+///
+/// `recorded` is the present content of `cluster.json`. It contains the ports of nodes for which
+/// the spec gives no addresses. These nodes keep their ports, and new ones get free ports.
+///
+/// Returns an error if the spec is invalid, or if it changes the cluster's name or token.
+pub fn resolve_spec(
+    spec: &EtcdCluster,
+    source: Option<SpecSource<'_>>,
+    recorded: Option<&RecordFile>,
+) -> Result<(Wanted, RecordFile), RunError> {
+    if let Some(recorded) = recorded {
+        spec::check_same_cluster(&recorded.name, &recorded.token, spec)
+            .map_err(|error| SpecSource::spec_error(source, error))?;
+    }
+    let mut ports = recorded.map(|it| it.ports.clone()).unwrap_or_default();
+    if spec.needs_ports() {
+        network::allocate_ports(&mut ports, spec.node_names())?;
+    }
+    let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
+    // Tests shorten the planner's delays, as in `{"foreignMemberStartMs": 8000}`.
+    if let Ok(delays) = std::env::var("QUORATE_TEST_DELAYS") {
+        wanted.delays = serde_json::from_str(&delays).map_err(|it| RunError::Failed {
+            what: "QUORATE_TEST_DELAYS is not valid".to_owned(),
+            source: it.into(),
+        })?;
+    }
+    wanted.follow_default_quota(&spec.spec, recorded.and_then(RecordFile::default_quota_bytes));
+    wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
+    let mut record_file =
+        recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));
+    record_file.ports = ports;
+    Ok((wanted, record_file))
+}
+
+/// Returns an error if a node has an address of another machine, for a cluster that runs on
+/// this one alone. Callers make this check before they connect to any of the addresses.
+pub fn refuse_remote_addresses(
+    spec: &EtcdCluster,
+    wanted: &Wanted,
+    source: Option<SpecSource<'_>>,
+) -> Result<(), RunError> {
+    let error = match network::first_remote_node(wanted) {
+        Some((node, address)) => spec::remote_address_error(spec, node, &address),
+        None if spec.spec.hosts.is_some() => spec::SpecError::at(
+            "spec.hosts",
+            "this is for a cluster on several hosts",
+            "leave it out",
+        ),
+        None => return Ok(()),
+    };
+    Err(SpecSource::spec_error(source, error))
+}

@@ -1,0 +1,305 @@
+//! Carries out the part of a planned step that falls to this agent (safety 26, 29, 30).
+//!
+//! No agent takes orders from another. Each plans for the whole cluster, starts and stops only its
+//! own nodes, and changes the member list only while its own node is the raft leader.
+
+use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Wanted};
+use quorate_io::clock::Clock;
+use quorate_plan::authority::{Actor, Delay, Timing};
+use quorate_plan::hosts::{AgentSituation, FoundingStep, keep_peer_ports};
+use quorate_plan::{StartNode, Step};
+use quorate_reconcile::Outcome;
+use quorate_reconcile::membership::not_now;
+
+use super::HostError;
+use super::agent::HostAgent;
+use super::observe::observation::{HostObservation, last_peer_urls};
+use super::observe::survey::Survey;
+use super::observe::takeover::takeover_step;
+use super::pages::page::NodePage;
+use super::spec::HostSpec;
+use crate::machine::nodes::existing_member::find_existing_member;
+
+const TIMING: Timing = Timing::AGENTS;
+/// How long a new agent without a quorum waits for all pages before it starts its node. If the
+/// whole home was put back from a copy, only the other agents know that its data is old (safety
+/// 34).
+const PAGES_TIMEOUT_MS: u64 = 3_000;
+/// How long an agent serves its page before it draws a founding. The agents of an existing cluster
+/// ask every second, and this host's file may be too old to have their addresses (safety 28).
+const LISTEN_BEFORE_FOUNDING_MS: u64 = 1_200;
+
+impl HostAgent {
+    /// The next step of the cluster, as this agent sees it.
+    pub(super) fn next_step(&self, observation: &HostObservation) -> Step {
+        let (spec, survey) = (self.observer.spec(), &observation.survey);
+        let founding = self.observer.record.founding.as_ref().map(|it| it.id);
+        let founders = survey
+            .own_nodes
+            .iter()
+            .filter(|(_, it)| founding.is_some_and(|id| it.resumes_founding(id)));
+        let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
+        let permitted = permitted.filter(|it| survey.is_own(it) && survey.leading_term().is_none());
+        let leader = survey.leader().and_then(|it| survey.node_at(survey.place_of(it)?).ok());
+        let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
+        let addresses = || survey.places.values().map(|it| it.address.clone()).collect();
+        let situation = AgentSituation {
+            foreign_addresses: survey.own_nodes.is_empty().then(addresses),
+            is_released: spec.is_releasing && nodes.all(NodePage::is_released),
+            takeover: takeover_step(survey),
+            promised: founders.map(|(name, _)| name.clone()).collect(),
+            permitted: survey
+                .places
+                .iter()
+                .find(|it| Some(it.1) == permitted)
+                .map(|it| it.0.clone()),
+            lacks_canaries: leader.is_some_and(|it| it.program.is_none()),
+            ..observation.situation(&spec.wanted)
+        };
+        situation.next_step(&spec.wanted, &observation.observed)
+    }
+
+    /// Checks that this agent may take the step now. As the lead agent, it issues the permit for
+    /// the restart of any node here.
+    pub(super) fn authorize(
+        &self,
+        observation: &HostObservation,
+        step: &Step,
+    ) -> Result<(), Outcome> {
+        let (survey, now) = (&observation.survey, Clock.steady_now());
+        let authorize_as_lead = || {
+            if survey.leading_term().is_some() && !observation.is_spec_committed {
+                return Err(not_now("the agents of most voters do not confirm the spec in force"));
+            }
+            let authority = &mut self.observer.source.lock().authority;
+            let authorized = authority.authorize(TIMING, step, survey.begun_at, now);
+            authorized.map_err(|delay| not_now(delay.to_string()))
+        };
+        let check_own_node = || match step_for_this_host(survey, step) {
+            Some(_) => Ok(()),
+            None => Err(not_now("that is up to the agent on its host")),
+        };
+        match Actor::of(step) {
+            Actor::Nobody => Ok(()),
+            Actor::NodeAgent => check_own_node(),
+            Actor::LeadAgent if takeover_step(survey).as_ref() == Some(step) => Ok(()),
+            Actor::LeadAgent => authorize_as_lead(),
+            Actor::PermittedAgent(_) if survey.leading_term().is_some() => {
+                authorize_as_lead().and_then(|()| check_own_node())
+            }
+            Actor::PermittedAgent(member) => {
+                check_own_node()?;
+                if permit_of_lead_agent(survey) != Some(member) {
+                    return Err(not_now("the lead agent has not permitted it yet"));
+                }
+                // The permit was read in this survey, so its limit is also that of the observation.
+                let is_in_time = TIMING.is_permit_valid(survey.begun_at, now);
+                is_in_time.then_some(()).ok_or_else(|| not_now(Delay::OldObservation.to_string()))
+            }
+        }
+    }
+
+    /// Has the local executor carry out a step that is authorized.
+    pub(super) async fn perform(
+        &mut self,
+        observation: &HostObservation,
+        step: &Step,
+    ) -> Result<Outcome, HostError> {
+        let survey = &observation.survey;
+        let Some(step) = step_for_this_host(survey, step) else { return Ok(Outcome::Done) };
+        let (seen, wanted) = (&observation.observed, self.wanted_for_own_nodes(survey));
+        match &step {
+            Step::Found { nodes, founding: Some(id) } => {
+                return self.start_founders(nodes, *id).await;
+            }
+            Step::Start { nodes } => {
+                if let Some(refusal) = self.prepare_start(survey, nodes).await? {
+                    return Ok(refusal);
+                }
+                for start in nodes {
+                    if let Some(outcome) = self.start_as_service(survey, start).await? {
+                        return Ok(outcome);
+                    }
+                }
+            }
+            Step::Stop { node, .. } => {
+                self.observer.source.lock().nodes.stopping = Some(node.clone());
+            }
+            Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
+            _ => {}
+        }
+        let outcome = self.local.change_nodes(&wanted, seen, &step).await;
+        self.observer.source.lock().nodes.stopping = None;
+        Ok(outcome?)
+    }
+
+    /// The spec from which the configurations of this host's nodes are rendered.
+    pub(super) fn wanted_for_own_nodes(&self, survey: &Survey) -> Wanted {
+        let mut wanted = self.observer.spec().wanted.clone();
+        keep_peer_ports(&mut wanted, &last_peer_urls(&self.observer.spec().wanted, survey));
+        // A node that the spec wants on another host keeps its last configuration here.
+        wanted.nodes.retain(|name, _| {
+            !survey.own_nodes.contains_key(name) || own_name(survey, name).is_some()
+        });
+        // Without a quorum no new spec can come into force, so a setting that has stopped the
+        // cluster could otherwise never be taken back (safety 33).
+        if survey.members.known().is_none()
+            && let Some(file) = self.changed_file()
+        {
+            let tls = wanted.options.tls.take();
+            wanted.options = file.wanted.options;
+            wanted.options.tls = tls;
+        }
+        wanted
+    }
+
+    /// The spec in this host's file, if the file was changed since the spec in force was adopted.
+    pub(super) fn changed_file(&self) -> Option<HostSpec> {
+        let host = &self.observer.host;
+        let in_force = host.spec.as_ref().filter(|_| self.file_problem.is_none())?;
+        let mut changed = host.file.proposed_after(in_force)?;
+        changed.wanted.follow_defaults(self.observer.spec().wanted.defaults);
+        changed.wanted.follow_default_quota(&changed.given, self.observer.default_quota_bytes());
+        Some(changed)
+    }
+
+    /// Returns the refusal to start these nodes if one of them has older data (safety 34).
+    async fn prepare_start(
+        &mut self,
+        survey: &Survey,
+        nodes: &[StartNode],
+    ) -> Result<Option<Outcome>, HostError> {
+        if nodes.iter().all(|it| self.local.is_in_backoff(&it.node, Clock.steady_now())) {
+            if self.observer.spec().is_releasing {
+                return Ok(Some(not_now(
+                    "it does not run yet; if this lasts, see `journalctl -u etcd`",
+                )));
+            }
+            return Ok(Some(not_now("it was started a moment ago")));
+        }
+        if survey.members.known().is_none()
+            && survey.pages.values().any(Result::is_err)
+            && Clock.steady_now().since(self.started_at) < PAGES_TIMEOUT_MS
+        {
+            return Ok(Some(not_now("not all agents have answered yet")));
+        }
+        for StartNode { node, member, .. } in nodes {
+            let known =
+                self.observer.host.members.get(member).filter(|_| !self.options.trusts_data);
+            let home = self.observer.home.node_home(node);
+            if let Some(index) = known.map(|it| it.acknowledged_index).filter(|it| *it > 0)
+                && self.short_logs.check(home, *member, index).await?
+            {
+                return Ok(Some(not_now(format!("{node} holds older data"))));
+            }
+            if self.options.trusts_data {
+                self.events.push(format!("--trust-data: {node} starts even if its data is older"));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn take_part_in_founding(
+        &mut self,
+        step: &FoundingStep,
+    ) -> Result<Outcome, HostError> {
+        let (first, wanted) =
+            (self.observer.spec().to_first(), self.observer.spec().wanted.clone());
+        // Each host asks, because a directory may be another store on each.
+        if matches!(step, FoundingStep::Draw | FoundingStep::Join(_))
+            && let Some(refusal) =
+                self.local.check_bootstrap(&self.observer.spec().given, &wanted.name).await?
+        {
+            return Ok(refusal);
+        }
+        let founding = match step {
+            FoundingStep::Other(_) => return Ok(Outcome::Done),
+            FoundingStep::Start(nodes, id) => return self.start_founders(nodes, *id).await,
+            FoundingStep::Join(founding) => founding.clone(),
+            FoundingStep::Draw
+                if Clock.steady_now().since(self.started_at) < LISTEN_BEFORE_FOUNDING_MS =>
+            {
+                return Ok(not_now("listening for agents of an existing cluster"));
+            }
+            FoundingStep::Adopt(cluster) => {
+                Founding { cluster: Some(*cluster), ..draw_founding(&wanted)? }
+            }
+            FoundingStep::Draw => {
+                if let Some(member) = find_existing_member(&wanted).await {
+                    self.observer.host.unmanaged_member = Some(member.to_string());
+                    self.persist()?;
+                    return Ok(not_now(member.to_string()));
+                }
+                if let Some(refusal) = self.export_backup().await {
+                    return Ok(refusal);
+                }
+                self.local.with_restore_status(draw_founding(&wanted)?)
+            }
+        };
+        self.observer.record.founding = Some(founding);
+        self.observer.host.spec = Some(first);
+        self.persist()?;
+        if matches!(step, FoundingStep::Adopt(_)) {
+            return Ok(Outcome::Done);
+        }
+        Ok(not_now("recorded here; the nodes start when all hosts have recorded it"))
+    }
+
+    async fn start_founders(
+        &mut self,
+        nodes: &[NodeName],
+        id: FoundingId,
+    ) -> Result<Outcome, HostError> {
+        if let Some(refusal) = self.export_backup().await {
+            return Ok(refusal);
+        }
+        self.options.mark.write(self.observer.host.host_id).map_err(HostError::Mark)?;
+        Ok(self.local.start_host_founders(&self.observer.spec().wanted, nodes, id).await?)
+    }
+}
+
+fn draw_founding(wanted: &Wanted) -> Result<Founding, HostError> {
+    // No agent knows when another starts its node, so all count as started at once.
+    let started = wanted.at_founding().nodes.keys().cloned().collect();
+    let id = wanted.defaults.founding_id(getrandom::u64()?);
+    Ok(Founding { started, ..Founding::new(id, wanted) })
+}
+
+/// The member whose restart the agent beside the present leader permits.
+pub(super) fn permit_of_lead_agent(survey: &Survey) -> Option<MemberId> {
+    survey.page_of(survey.leader()?)?.permit
+}
+
+/// The name in this host's home of the node that the planner calls `name`; `None` if that node is
+/// on another host.
+fn own_name(survey: &Survey, name: &NodeName) -> Option<NodeName> {
+    let place = survey.places.get(name).filter(|it| survey.is_own(it))?;
+    survey.own_nodes.contains_key(&place.node).then(|| place.node.clone())
+}
+
+/// The step without the nodes of other hosts, and with the names that the remaining ones have here.
+/// `None` if none remains.
+fn step_for_this_host(survey: &Survey, step: &Step) -> Option<Step> {
+    let own = |name| own_name(survey, name);
+    match step {
+        // Agents draw a founding only together, and never because the planner of one says so.
+        Step::Found { founding: None, .. } => None,
+        Step::Found { nodes, founding } => {
+            let nodes: Vec<_> = nodes.iter().filter_map(own).collect();
+            (!nodes.is_empty()).then_some(Step::Found { nodes, founding: *founding })
+        }
+        Step::Start { nodes } => {
+            let nodes =
+                nodes.iter().filter_map(|it| Some(StartNode { node: own(&it.node)?, ..*it }));
+            let nodes: Vec<_> = nodes.collect();
+            (!nodes.is_empty()).then_some(Step::Start { nodes })
+        }
+        Step::Stop { node, member, why } => {
+            Some(Step::Stop { node: own(node)?, member: *member, why: *why })
+        }
+        Step::ForgetNode { node, data_of } => {
+            Some(Step::ForgetNode { node: own(node)?, data_of: *data_of })
+        }
+        _ => None,
+    }
+}

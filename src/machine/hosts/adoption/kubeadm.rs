@@ -1,0 +1,150 @@
+//! Describes a standby that runs beside kubeadm's static pods of etcd, on their hosts and with their
+//! certificates.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_agent::kubeadm::read_kubeadm_manifest;
+use quorate_client::Client;
+use quorate_cluster::render::NodeConfig;
+use quorate_cluster::spec::{
+    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, IssuerSpec, KIND, KubeadmIssuerSpec,
+    Metadata, NodeSpec, OptionsSpec, StandbyClients, StandbySpec, TlsSpec,
+};
+use quorate_node::listen_urls::is_https;
+
+use super::certificates::{root_connector, stage_of};
+use super::cluster_file::{check_quota, kept_settings, to_nodes, to_options};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What is needed to move kubeadm's etcd to Quorate on the same hosts.
+#[derive(Debug)]
+pub(crate) struct KubeadmMove {
+    /// The cluster as it is after the move.
+    pub(crate) cluster: EtcdCluster,
+    /// What its spec has in addition until then.
+    pub(crate) standby: StandbySpec,
+    pub(crate) issuer: KubeadmIssuerSpec,
+    /// Where etcd has its data. kubeadm mounts that directory of the host at the same path.
+    pub(crate) data_dir: PathBuf,
+}
+
+impl KubeadmMove {
+    /// The ports are beside etcd's, which are in use until the move is over.
+    pub(crate) const CLIENT_PORT: u16 = 2479;
+    const PEER_PORT: u16 = 2480;
+
+    /// Reads etcd's manifest, and asks that member for the others. The error says what to do.
+    pub(crate) async fn read(manifest: &Path) -> Result<KubeadmMove, String> {
+        let config = read_kubeadm_manifest(manifest, None)?;
+        let in_manifest = |why| format!("{}: {why}", manifest.display());
+        let issuer = find_issuer(&config).map_err(in_manifest)?;
+        check_quota(&config).map_err(in_manifest)?;
+        let stage = stage_of(&config).map_err(|why| in_manifest(format!("this etcd {why}")))?;
+        let tls = root_connector(&issuer.settings(), &stage).map_err(|it| it.0)?;
+        let (client, urls) = (Client::with_tls(ANSWER_TIMEOUT, tls), &config.advertise_client_urls);
+        let members = client.linearizable_members(urls).await.map_err(|error| {
+            format!("no quorum answers at {} ({error}); repair the cluster first", urls.join(","))
+        })?;
+        let nodes = to_nodes(&members)?;
+        let without_ports = |it| NodeSpec { peer_port: None, client_ports: None, ..it };
+        let advertised =
+            members.members.iter().map(|it| it.client_urls.iter().filter(|it| is_https(it)));
+        let mut endpoints: Vec<_> = advertised.filter_map(|mut it| it.next().cloned()).collect();
+        // Every host has to write the same file.
+        endpoints.sort();
+        let kubeadm = Some(issuer.clone());
+        let spec = ClusterSpec {
+            nodes: Some(nodes.into_iter().map(without_ports).collect()),
+            client_ports: Some(vec![Self::CLIENT_PORT]),
+            peer_port: Some(Self::PEER_PORT),
+            options: Some(to_options(kept_settings(&config)))
+                .filter(|it| *it != OptionsSpec::default()),
+            // Each etcd has a certificate for its own host and for this address, so the relay works only here.
+            hosts: Some(HostsSpec {
+                client_listen_address: Some("127.0.0.1".into()),
+                ..HostsSpec::default()
+            }),
+            tls: Some(TlsSpec {
+                issuer: Some(IssuerSpec { kubeadm, ..IssuerSpec::default() }),
+                ..TlsSpec::default()
+            }),
+            ..ClusterSpec::default()
+        };
+        let standby = StandbySpec {
+            endpoints,
+            use_own_certificate: Some(true),
+            clients: Some(StandbyClients::Relay),
+            ..StandbySpec::default()
+        };
+        let metadata = Metadata { name: "kubernetes".into(), namespace: None };
+        let cluster =
+            EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec };
+        Ok(KubeadmMove { cluster, standby, issuer, data_dir: config.data_dir.into() })
+    }
+}
+
+fn find_issuer(config: &NodeConfig) -> Result<KubeadmIssuerSpec, String> {
+    let ca = config.extra.get("trusted-ca-file");
+    let dir = ca.and_then(|it| it.strip_suffix("/etcd/ca.crt"));
+    let dir = dir.filter(|it| *it != KubeadmIssuerSpec::default().directory());
+    let issuer = KubeadmIssuerSpec { certificates_dir: dir.map(str::to_owned) };
+    match issuer.settings().into_iter().find(|(name, path)| config.extra.get(name) != Some(path)) {
+        None => Ok(issuer),
+        Some((name, path)) => Err(format!(
+            "--{name} is not kubeadm's {path}; write the file of a standby yourself, with the issuer `files`"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_agent::kubeadm::parse_manifest;
+
+    use super::*;
+
+    fn manifest(dir: &str) -> String {
+        let issuer = KubeadmIssuerSpec { certificates_dir: Some(dir.to_owned()) };
+        let flags = issuer.settings().into_iter().map(|(name, path)| format!("--{name}={path}"));
+        let flags = flags.collect::<Vec<_>>().join(", ");
+        format!(
+            "apiVersion: v1\nkind: Pod\nspec: {{containers: [{{name: etcd, command: [etcd, {flags}], \
+             env: [{{name: ETCD_QUOTA_BACKEND_BYTES, value: '8000000000'}}]}}]}}"
+        )
+    }
+
+    #[test]
+    fn settings_that_are_not_needed_are_not_checked() {
+        let manifest =
+            manifest("/pki").replace("[etcd, ", "[etcd, --wal-dir, /wal, --new=1, --name, a, ");
+        assert!(parse_manifest(manifest.as_bytes(), None).is_err());
+        let config = parse_manifest(manifest.as_bytes(), Some(&["name"])).unwrap();
+        assert_eq!((config.name.as_str(), config.extra.len()), ("a", 0));
+    }
+
+    #[test]
+    fn the_manifest_gives_the_settings_and_the_directory_of_the_certificates() {
+        for (dir, expected) in [("/etc/kubernetes/pki", None), ("/srv/pki", Some("/srv/pki"))] {
+            let config = parse_manifest(manifest(dir).as_bytes(), None).unwrap();
+            assert_eq!(find_issuer(&config).unwrap().certificates_dir.as_deref(), expected);
+            assert_eq!(to_options(kept_settings(&config)).quota_backend_bytes, Some(8_000_000_000));
+        }
+    }
+
+    #[test]
+    fn another_manifest_is_refused_with_the_reason() {
+        for (from, to, reason) in [
+            ("name: etcd", "name: kube-apiserver", "no container called etcd"),
+            ("containers", "template", "not the manifest of kubeadm's etcd"),
+            ("kind: Pod", "---", "one document"),
+            ("[etcd, ", "[etcd, --nonsense=1, ", "nonsense"),
+            ("peer.key", "other.key", "--peer-key-file is not kubeadm's /pki/etcd/peer.key"),
+        ] {
+            let text = manifest("/pki").replace(from, to);
+            let error =
+                parse_manifest(text.as_bytes(), None).and_then(|it| find_issuer(&it)).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Copies certificates out of the home, for an adopted etcd and for applications that are not root.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use quorate_agent::home::tls_files::{read_bundle, read_file};
+use quorate_cluster::spec::CertificateCopySpec;
+use quorate_io::tls::managed::{Bundle, BundleName};
+use quorate_node::home::{create_dirs, replace_file};
+use rustix::fs::{Mode, OFlags};
+
+use super::HostAgent;
+
+/// How many directories at the end of the path of the members' copy are Quorate's own.
+const OWN_DIRS: usize = 4;
+
+impl HostAgent {
+    /// Brings all copies up to date. Nothing outside of the home is changed before the cluster is known.
+    pub(super) fn copy_certificates(&mut self) {
+        self.services.copy_problems.clear();
+        if self.observer.record.founding.is_none() {
+            return;
+        }
+        let spec = self.observer.spec();
+        let failed = |dir: &Path, error| {
+            format!("the certificates cannot be copied to {}: {error}", dir.display())
+        };
+        if let Some(bundle) = self.observer.certificates.bundles.0.get(&BundleName::Members)
+            && let Some((dir, owner)) = self.observer.home.members_copy(&spec.wanted.name)
+            && let Err(error) = create_passable(&dir).and_then(|()| write_for(owner, &dir, bundle))
+        {
+            let problem = failed(&dir, error);
+            // This holds back all restarts, and the removal of a former CA.
+            let shown = self.services.certificates.get_or_insert_default();
+            (shown.unusable, shown.ca_in_use) = (Some(problem.clone()), None);
+            self.services.copy_problems.push(problem);
+        }
+        for copy in spec.given.hosts.iter().flat_map(|it| &it.certificate_copies) {
+            let error = self.copy_for_application(copy).err();
+            self.services.copy_problems.extend(error.map(|it| failed(copy.directory.as_ref(), it)));
+        }
+    }
+
+    fn copy_for_application(&self, copy: &CertificateCopySpec) -> io::Result<()> {
+        let name = copy.user.clone().map_or(BundleName::Client, BundleName::User);
+        let bundle =
+            read_bundle(&self.observer.home.bundle_dir(&name)).map_err(io::Error::other)?;
+        let dir = match rustix::fs::open(
+            &copy.directory,
+            OFlags::DIRECTORY | OFlags::CLOEXEC,
+            Mode::empty(),
+        ) {
+            Err(rustix::io::Errno::NOENT) => return Ok(()),
+            opened => File::from(opened?),
+        };
+        // The application could exchange a part of the path for a link, and have root write elsewhere.
+        let opened = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+        if fs::read_link(&opened)? != Path::new(&copy.directory) {
+            return Err(io::Error::other(
+                "the path has a symbolic link; name the directory itself",
+            ));
+        }
+        let metadata = dir.metadata()?;
+        write_for((metadata.uid(), metadata.gid()), &opened, &bundle.unwrap_or_default())
+    }
+}
+
+/// Creates the directories of the members' copy so that every user can pass them, whatever the umask is.
+fn create_passable(dir: &Path) -> io::Result<()> {
+    create_dirs(dir)?;
+    for dir in dir.ancestors().take(OWN_DIRS) {
+        if dir.metadata()?.mode() & 0o111 != 0o111 {
+            fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+            File::open(dir)?.sync_all()?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes the files that differ, for this user only. The CAs are written first.
+fn write_for((user, group): (u32, u32), dir: &Path, bundle: &Bundle) -> io::Result<()> {
+    for (name, text) in &bundle.0 {
+        let path = dir.join(name);
+        let is_current = path.symlink_metadata().is_ok_and(|it| it.is_file() && it.uid() == user)
+            && read_file(&path).is_ok_and(|it| it.as_deref() == Some(text.as_bytes()));
+        if !is_current {
+            replace_file(&path, text.as_bytes(), |file| {
+                file.set_permissions(Permissions::from_mode(0o600))?;
+                fchown(file, Some(user), Some(group))
+            })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! One observation of a cluster on several hosts, and the step that is planned on it.
+
+use std::borrow::{Borrow, BorrowMut};
+use std::collections::BTreeMap;
+
+use quorate_agent::network::host_of;
+use quorate_agent::run::LastStatus;
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::tls::PeerIdentity;
+use quorate_cluster::{Disk, NodeName, Observed, Process, Wanted, WantedNode};
+use quorate_plan::Step;
+use quorate_plan::hosts::{AgentSituation, FoundingStep};
+
+use super::survey::Survey;
+use crate::machine::hosts::recovery::rejoin::Rejoin;
+use crate::machine::hosts::spec::HostSpec;
+
+/// One observation of a cluster on several hosts.
+#[derive(Clone, Debug)]
+pub struct HostObservation {
+    /// The input of the planner.
+    pub observed: Observed,
+    /// Whether the agents of most voters have persisted the spec in force (safety 33).
+    pub is_spec_committed: bool,
+    pub(crate) survey: Survey,
+    /// The next step towards a founding; `None` once an engine has run.
+    pub(crate) founding_step: Option<FoundingStep>,
+    /// What this host does about a recovery that it is not a part of; `None` if there is none.
+    pub(crate) rejoin: Option<Rejoin>,
+}
+
+impl HostObservation {
+    /// Whether an engine of the cluster has run.
+    pub fn is_founded(&self) -> bool {
+        self.founding_step.is_none()
+    }
+
+    /// The step that follows from this observation, whichever agent takes it.
+    pub fn next_step(&self, wanted: &Wanted) -> Step {
+        self.situation(wanted).next_step(wanted, &self.observed)
+    }
+
+    /// Checks that every host can give its member to systemd, and that nothing else is under way.
+    ///
+    /// # Errors
+    ///
+    /// The reason why not, with what to do.
+    pub fn check_releasable(&self, spec: &HostSpec) -> Result<(), String> {
+        for (name, place) in &self.survey.places {
+            let page = self.survey.page_at(place).map_err(|why| format!("{name}: {why}"))?;
+            if !page.is_upstream {
+                return Err(
+                    "etcd cannot read the data of the embedded engine; move the keys to an \
+                    etcd with a snapshot"
+                        .to_owned(),
+                );
+            }
+            if !page.has_systemd {
+                return Err(format!(
+                    "systemd does not run on the host of {name}; on one host after the other, run \
+                     `quorate down`, and start etcd with the node's config.env"
+                ));
+            }
+        }
+        match self.next_step(&spec.wanted) {
+            _ if spec.wanted.options.tls.as_ref().is_some_and(|it| it.stage.peer_identity != PeerIdentity::Adopted) => {
+                Err("nobody would renew its certificates; go back to the adopted ones, or take tls out of the spec"
+                    .to_owned())
+            }
+            _ if spec.is_paused => Err("the cluster is paused; end the pause first".to_owned()),
+            Step::Done => Ok(()),
+            step => Err(format!("the cluster is not healthy ({step}); see `quorate status`")),
+        }
+    }
+
+    /// What both an agent and a command know besides the planner's observation.
+    pub(crate) fn situation(&self, wanted: &Wanted) -> AgentSituation {
+        let (survey, voters) = (&self.survey, self.survey.voters());
+        let mut places = wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+        let stopped = survey.places.iter().filter_map(|(name, place)| {
+            let node = survey.node_at(place).ok().filter(|it| it.process == Process::Stopped)?;
+            let (peer_url, client_urls) = (place.peer_url.clone(), vec![place.client_url.clone()]);
+            matches!(&node.disk, Disk::Holds(it) if voters.contains(&it.member))
+                .then(|| (name.clone(), WantedNode { peer_url, client_urls }))
+        });
+        let founding = self.founding_step.as_ref().map(|it| it.to_step(wanted));
+        AgentSituation {
+            outside: founding.or(self.rejoin.as_ref().map(Rejoin::to_step)),
+            last_peer_urls: last_peer_urls(wanted, survey),
+            has_silent_newcomer: places
+                .any(|it| it.member.is_none() && survey.node_at(it).is_err()),
+            stopped_voters: stopped.collect(),
+            ..AgentSituation::default()
+        }
+    }
+
+    /// The state of the backup job of another host, if possible of one that works.
+    pub fn backup_elsewhere(&self) -> Option<BackupStatus> {
+        let Survey { pages, own_addresses, .. } = &self.survey;
+        let others = pages.iter().filter(|it| !own_addresses.contains(it.0));
+        others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready)
+    }
+
+    /// The answers of the members to a Status call.
+    pub fn statuses(&self) -> BTreeMap<NodeName, LastStatus> {
+        let statuses = self.survey.statuses.clone().into_iter();
+        statuses
+            .map(|(name, status)| (name, LastStatus { status, at: self.observed.now }))
+            .collect()
+    }
+}
+
+impl Borrow<Observed> for HostObservation {
+    fn borrow(&self) -> &Observed {
+        &self.observed
+    }
+}
+
+impl BorrowMut<Observed> for HostObservation {
+    fn borrow_mut(&mut self) -> &mut Observed {
+        &mut self.observed
+    }
+}
+
+/// The peer URLs with which the nodes were last started on their hosts; none if a quorum answers.
+pub(crate) fn last_peer_urls(wanted: &Wanted, survey: &Survey) -> BTreeMap<NodeName, String> {
+    let nodes = wanted.nodes.iter().filter(|_| survey.members.known().is_none());
+    let urls = nodes.filter_map(|(name, node)| {
+        let page = survey.node_at(survey.places.get(name)?).ok()?;
+        let url = page.started_with.as_ref()?.peer_urls.first()?;
+        (host_of(url) == host_of(&node.peer_url)).then(|| (name.clone(), url.clone()))
+    });
+    urls.collect()
+}

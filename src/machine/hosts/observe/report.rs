@@ -1,0 +1,186 @@
+//! Describes the hosts of a cluster for people and scripts.
+
+use quorate_cluster::spec::SpecError;
+use quorate_cluster::{Fault, HostId, NodeName, Observed, Process};
+use quorate_node::home::ServiceState;
+use quorate_plan::report::hosts::HostFault;
+use serde::Serialize;
+
+use super::survey::{NoPage, Place, Survey};
+use crate::machine::hosts::pages::page::{HostPage, NodePage};
+use crate::machine::hosts::spec::{HostSpec, NumberedSpec, describe_difference};
+
+/// What is known of the host of one node.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a key of the JSON")]
+pub struct HostView {
+    /// The node's name, or `NODE@ADDRESS` if the spec wants the node on another host.
+    pub node: NodeName,
+    /// The host's address.
+    pub address: String,
+    /// Whether this process runs on that host.
+    pub this_host: bool,
+    /// Whether the host's agent has just answered.
+    pub answers: bool,
+    /// For how long this host's agent has not been able to read that agent's page.
+    pub silent_seconds: Option<u64>,
+    /// Whether the agent answers and its node is the raft leader.
+    pub lead: bool,
+    /// Whether an agent of another cluster answers there, or of this one before or after a
+    /// recovery.
+    pub other_cluster: bool,
+    /// Whether systemd runs its member, after `quorate release`.
+    pub released: bool,
+    /// Whether the members refuse its agent.
+    pub locked_out: bool,
+    /// The version of the agent's binary.
+    pub version: Option<String>,
+    /// The commit from which that was built.
+    pub commit: Option<String>,
+    /// The random ID of the host's home.
+    pub host_id: Option<HostId>,
+    /// What the agent is doing.
+    pub step: Option<String>,
+    /// How the host's cluster file relates to the spec in force: `in-force`, `proposed`, `differs`
+    /// or `invalid`.
+    pub file: Option<&'static str>,
+    /// On how many more hosts a proposed file has to be saved; `None` also without a quorum.
+    pub votes_missing: Option<usize>,
+    /// What a person should look at.
+    pub problems: Vec<String>,
+    /// The same by kind, but for certificates and backups.
+    #[serde(skip)]
+    pub(crate) faults: Vec<HostFault>,
+}
+
+/// The hosts of all observed nodes. `in_force` is `None` until the cluster is founded; `spec` is
+/// then the file of this host.
+pub(crate) fn host_views(
+    survey: &Survey,
+    observed: &Observed,
+    spec: &HostSpec,
+    in_force: Option<&NumberedSpec>,
+) -> Vec<HostView> {
+    let own_page = survey.own_addresses.iter().find_map(|it| survey.pages.get(it)?.as_ref().ok());
+    let leader = survey.leader().and_then(|it| survey.place_of(it));
+    let view = |(name, place): (&NodeName, &Place)| {
+        let page = survey.page_at(place);
+        let silent_ms = own_page.and_then(|it| it.silent_ms.get(&place.address));
+        let mut view = HostView {
+            node: name.clone(),
+            address: place.address.clone(),
+            this_host: survey.is_own(place),
+            answers: page.is_ok(),
+            silent_seconds: silent_ms.map(|it| it / 1000),
+            lead: page.is_ok() && leader == Some(place),
+            other_cluster: page.is_err_and(NoPage::is_other_cluster),
+            released: survey.node_at(place).is_ok_and(NodePage::is_released),
+            locked_out: page.is_ok_and(|it| it.is_locked_out),
+            version: page.ok().map(|it| it.version.clone()),
+            commit: page.ok().and_then(|it| it.commit.clone()),
+            host_id: page.ok().and_then(|it| it.host_id),
+            step: page.ok().map(|it| it.step.clone()),
+            file: None,
+            votes_missing: None,
+            problems: page.map_or_else(|why| vec![why.to_string()], |it| it.problems.clone()),
+            faults: page_faults(page),
+        };
+        view.faults.extend(view.released.then_some(HostFault::Released));
+        let serves =
+            |it: &NodePage| it.answers_locally && matches!(it.process, Process::Running { .. });
+        if survey.node_at(place).is_ok_and(serves) && !survey.statuses.contains_key(name) {
+            let url = &place.client_url;
+            view.add_problem(match survey.refusals.get(name) {
+                Some(why) => format!("{url} refuses this host: {why}"),
+                None => format!(
+                    "{url} does not answer this host: its node is starting, or the port is closed"
+                ),
+            });
+        }
+        let awaits_unit = |it: &NodePage| {
+            it.service == Some(ServiceState::Releasing) && it.process == Process::Stopped
+        };
+        if survey.node_at(place).is_ok_and(awaits_unit) {
+            view.add_problem("it is being released, and its unit does not run; see the journal there, or take the \
+                 release back with `quorate apply`".to_owned());
+        }
+        if let Ok(page) = page {
+            view.describe_file(page, survey, spec, in_force);
+        }
+        view
+    };
+    survey.places.iter().filter(|(name, _)| observed.nodes.contains_key(name)).map(view).collect()
+}
+
+fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
+    match page {
+        Err(why @ NoPage::Silent) => vec![HostFault::Silent(why.to_string())],
+        Err(why) => vec![HostFault::Foreign(why.to_string())],
+        Ok(page) => {
+            let lockout = page.is_locked_out.then(|| HostFault::LockedOut(page.lockout.clone()));
+            let others = page.other_problems.as_ref().unwrap_or(&page.problems);
+            let own = page
+                .own_problems
+                .iter()
+                .filter_map(|it| Some(HostFault::OfAgent(it.to_problem()?)));
+            lockout
+                .into_iter()
+                .chain(own)
+                .chain(others.iter().cloned().map(HostFault::Other))
+                .collect()
+        }
+    }
+}
+
+impl HostView {
+    fn add_problem(&mut self, text: String) {
+        self.faults.push(HostFault::Other(text.clone()));
+        self.problems.push(text);
+    }
+
+    fn describe_file(
+        &mut self,
+        page: &HostPage,
+        survey: &Survey,
+        spec: &HostSpec,
+        in_force: Option<&NumberedSpec>,
+    ) {
+        let Some(file) = &page.file else {
+            self.file = Some("invalid");
+            self.problems.extend(page.file_problem.clone());
+            let refusal = |why| HostFault::FileRefused { why, path: page.file_path.clone() };
+            self.faults.extend(page.file_problem.clone().map(refusal));
+            return;
+        };
+        // `quorate release` changes the spec in force, and nobody should update a file for that.
+        let means_the_same = || {
+            let completed = HostSpec::parse(&file.text)?.keeping(spec)?;
+            let completed =
+                if spec.is_releasing { completed.with_release(true)? } else { completed };
+            Ok::<_, SpecError>(completed.text == spec.text)
+        };
+        if file.text == spec.text || in_force.is_some() && means_the_same().unwrap_or(false) {
+            self.file = Some("in-force");
+            return;
+        }
+        self.file = Some("differs");
+        let Some(in_force) = in_force else { return };
+        let advice = if file.is_open(in_force) {
+            self.file = Some("proposed");
+            let missing = in_force.missing_votes(&file.text, &survey.voters_files());
+            self.votes_missing = survey.members.known().map(|_| missing);
+            match self.votes_missing {
+                None => "it cannot come into force without a quorum".to_owned(),
+                Some(0) => return,
+                Some(missing) => format!("save it on {missing} more of the voters' hosts"),
+            }
+        } else {
+            "it has no vote; update it, or put it in force with `quorate apply`".to_owned()
+        };
+        let difference = describe_difference(&file.text, &spec.text);
+        let cause = format!("its file differs from the spec in force ({difference})");
+        self.problems.push(format!("{cause}: {advice}"));
+        self.faults.push(HostFault::FileDiffers(Fault::new(cause, advice)));
+    }
+}

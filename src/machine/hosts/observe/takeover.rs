@@ -1,0 +1,56 @@
+//! Reads from the agents' pages whether the leader has a working agent, and who could take over.
+
+use quorate_cluster::{MemberId, Timestamp};
+use quorate_plan::Step;
+use quorate_plan::hosts::{AgentState, UNATTENDED_LEADER_DWELL_MS, choose_new_leader};
+
+use super::survey::Survey;
+
+/// Notices that the leader has no working agent.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderWatch {
+    /// The leader that has no working agent, and since when.
+    unattended: Option<(MemberId, Timestamp)>,
+}
+
+impl LeaderWatch {
+    pub(crate) fn observe(&mut self, survey: &Survey, now: Timestamp) {
+        let can_lead = |it: AgentState| it.can_lead(survey.voters().len());
+        let leader = survey.leader().filter(|it| !agent_of(survey, *it).is_some_and(can_lead));
+        let earlier = self.unattended.filter(|(member, _)| Some(*member) == leader);
+        self.unattended = earlier.or(leader.map(|it| (it, now)));
+    }
+
+    /// The leader, if it has been without a working agent for too long.
+    pub(crate) fn unattended_leader(&self, now: Timestamp) -> Option<MemberId> {
+        let (leader, since) = self.unattended?;
+        (now.since(since) >= UNATTENDED_LEADER_DWELL_MS).then_some(leader)
+    }
+}
+
+fn agent_of(survey: &Survey, member: MemberId) -> Option<AgentState> {
+    let page = survey.page_of(member)?;
+    let places = survey.voters().into_iter().filter_map(|it| survey.place_of(it));
+    Some(AgentState {
+        observation_age_ms: page.observation_age_ms,
+        has_newest_spec: survey.pages().all(|it| it.spec_rank() <= page.spec_rank()),
+        voters_read: places.filter(|it| !page.silent_ms.contains_key(&it.address)).count(),
+        misses_lead_agent: page.unattended_leader == Some(survey.leader()?),
+    })
+}
+
+/// The step by which this host takes over the leadership, if it is chosen for that.
+pub(crate) fn takeover_step(survey: &Survey) -> Option<Step> {
+    let (leader, voters) = (survey.leader()?, survey.voters());
+    // Hosts without a voter count too, because only two voters are left in the middle of a
+    // replacement.
+    let reports = survey.pages().filter(|it| it.unattended_leader == Some(leader)).count();
+    let followers = survey.statuses.values().filter(|it| it.leader == Some(leader));
+    let followers = followers.map(|it| it.member).filter(|it| *it != leader && voters.contains(it));
+    let to = choose_new_leader(
+        followers.filter_map(|it| Some((it, agent_of(survey, it)?))),
+        voters.len(),
+        reports,
+    )?;
+    survey.is_own(survey.place_of(to)?).then_some(Step::MoveLeader { from: leader, to })
+}

@@ -1,0 +1,183 @@
+//! Writes the data of a recovered cluster beside that of one of this host's nodes.
+//!
+//! The data is restored from a snapshot with a raised revision, which is made of the node's data or
+//! of the backups. On request, the node's files are copied instead. That needs less room and no
+//! `etcdutl`, but gives out revisions again that clients may have seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
+use quorate_cluster::render::node_config;
+use quorate_cluster::spec::RestorePointSpec;
+use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName, with_causes};
+use quorate_node::{DraftRequest, requires_certificates};
+use quorate_plan::recovery::{SnapshotOrigin, revision_bump};
+
+use super::logs::read_own_logs;
+use super::{RecoveredCluster, Recovery};
+use crate::machine::hosts::observe::survey::Place;
+use crate::machine::hosts::spec::NumberedSpec;
+use crate::machine::hosts::{HostAgent, HostError};
+use crate::machine::nodes::Engine;
+
+/// A draft that is complete and durable.
+#[derive(Clone, Copy)]
+pub(super) struct Draft {
+    id: FoundingId,
+    cluster: ClusterId,
+}
+
+impl HostAgent {
+    /// Where the log of the stopped node at this place ends.
+    pub(super) async fn read_log_end(
+        &self,
+        Place { node, .. }: &Place,
+    ) -> Result<LogEnd, HostError> {
+        let (home, _lock) = self.lock_node(node)?;
+        match read_own_logs(vec![(node.clone(), home)]).await.remove(node) {
+            Some(NodeLog::Intact { end, .. }) => Ok(end),
+            _ => Err(HostError::Refused(format!("the log of {node} is no longer intact"))),
+        }
+    }
+
+    /// Writes a draft by copying the files of the stopped node at this place.
+    pub(super) async fn copy_draft(&self, place: &Place) -> Result<Draft, HostError> {
+        let (home, lock) = self.lock_node(&place.node)?;
+        // The IDs are random, so that two recoveries that do not know of each other never share
+        // one.
+        let (id, cluster) = (self.draw_founding_id()?, ClusterId(getrandom::u64()?));
+        // The page has to be served while the files are copied.
+        let runtime = tokio::runtime::Handle::current();
+        let write = move || runtime.block_on(home.write_recovery_draft(&lock, cluster, id));
+        tokio::task::spawn_blocking(write).await??;
+        Ok(Draft { id, cluster })
+    }
+
+    /// Makes a snapshot with all entries in the log of the stopped node at this place. It is refused
+    /// if it lacks anything that a copy of the files would keep. A salvage has no such alternative,
+    /// so its warnings are returned.
+    pub(super) async fn make_snapshot_of_node(
+        &self,
+        place: &Place,
+        salvage: bool,
+    ) -> Result<Vec<String>, HostError> {
+        let data = self.observer.home.node_home(&place.node).data_dir();
+        let location = data.to_string_lossy().into_owned();
+        let origin =
+            SnapshotOrigin::Data { location, bump_revision: self.revision_bump(), salvage };
+        let warnings = self.make_snapshot(&origin).await?;
+        match warnings.first() {
+            Some(warning) if !salvage => Err(HostError::Refused(warning.clone())),
+            _ => Ok(warnings),
+        }
+    }
+
+    /// Makes a snapshot of the backups of the lost cluster, and returns its warnings.
+    pub(super) async fn make_snapshot_of_backups(
+        &self,
+        at: &RestorePointSpec,
+        timeline: Option<u32>,
+    ) -> Result<Vec<String>, HostError> {
+        let refuse = |why: &str| HostError::Refused(why.to_owned());
+        let cluster = self.observer.record.founding.as_ref().and_then(|it| it.cluster);
+        let cluster = cluster.ok_or_else(|| refuse("the cluster was never bootstrapped"))?;
+        // The spec in force may lack the key, and cannot change without a quorum.
+        let file = self.changed_file().filter(|it| it.given.backup.is_some());
+        let spec = &file.as_ref().unwrap_or(self.observer.spec()).given;
+        let origin = SnapshotOrigin::of_backups(spec, cluster, at, timeline, self.revision_bump());
+        self.make_snapshot(&origin.map_err(refuse)?).await
+    }
+
+    /// The recovered cluster has the clients of the lost one, so it keeps its defaults.
+    fn draw_founding_id(&self) -> Result<FoundingId, HostError> {
+        Ok(self.observer.spec().wanted.defaults.founding_id(getrandom::u64()?))
+    }
+
+    fn revision_bump(&self) -> u64 {
+        revision_bump(self.observer.host.recoveries.len() as u64)
+    }
+
+    /// Returns the warnings. The agent deletes the file at the end of its turn.
+    async fn make_snapshot(&self, origin: &SnapshotOrigin) -> Result<Vec<String>, HostError> {
+        let (spec, mut warnings) = (&self.observer.spec().given, Vec::new());
+        let mut report =
+            |line: &str| warnings.extend(line.strip_prefix(WARNING_PREFIX).map(Into::into));
+        let made = self.local.make_snapshot(spec, origin, Naming::Recover, &mut report).await;
+        made.map_err(|error| HostError::Refused(with_causes(&error)))?;
+        Ok(warnings)
+    }
+
+    /// Writes a draft from the snapshot that was just made, for the stopped node at this place.
+    pub(super) async fn restore_draft(&self, place: &Place) -> Result<Draft, HostError> {
+        self.observer.home.node_home(&place.node).create()?;
+        let (home, lock) = self.lock_node(&place.node)?;
+        let (id, wanted) = (self.draw_founding_id()?, &self.observer.spec().wanted);
+        let config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
+        let has_password = self.observer.spec().given.root_password_file().is_some();
+        let request = DraftRequest {
+            can_log_in: has_password || requires_certificates(&config),
+            name: config.name,
+            peer_url: place.peer_url.clone(),
+            // The cluster's ID follows from the token, so two recoveries never share one.
+            token: format!("{}-{id}", wanted.token),
+            founding: id,
+            file: self.local.snapshot_path(),
+            etcd: match &self.options.engine {
+                Engine::Embedded => None,
+                Engine::Upstream(path) => Some(path.clone()),
+            },
+        };
+        // The page has to be served meanwhile.
+        let runtime = tokio::runtime::Handle::current();
+        let restore = move || runtime.block_on(home.restore_recovery_draft(&lock, &request));
+        let restored = tokio::task::spawn_blocking(restore).await?;
+        Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.to_string()))? })
+    }
+
+    /// The cluster that the draft of the node at this place becomes by this recovery.
+    pub(super) fn cluster_of_draft(
+        &self,
+        Draft { id, cluster }: Draft,
+        place: &Place,
+        recovery: Recovery,
+    ) -> Result<RecoveredCluster, HostError> {
+        let host = &self.observer.host;
+        let founding = Founding {
+            id,
+            token: self.observer.spec().wanted.token.clone(),
+            nodes: BTreeMap::from([(place.node.clone(), place.peer_url.clone())]),
+            started: BTreeSet::from([place.node.clone()]),
+            cluster: Some(cluster),
+            restore: None,
+            default_quota_bytes: self.observer.default_quota_bytes(),
+        };
+        Ok(RecoveredCluster {
+            founding,
+            recoveries: host.recoveries.iter().cloned().chain([recovery]).collect(),
+            spec: host.spec.as_ref().map(NumberedSpec::without_release).transpose()?,
+            client_urls: Vec::new(),
+        })
+    }
+
+    /// The nodes that have run on this host, and those of `more` that have a directory here. A
+    /// host that was installed again can have a draft for a node that has never run.
+    pub(super) fn nodes_with_homes<'a>(
+        &self,
+        more: impl Iterator<Item = &'a NodeName>,
+    ) -> Result<BTreeSet<NodeName>, HostError> {
+        let home = &self.observer.home;
+        let more = more.filter(|it| home.node_home(it).dir().is_dir()).cloned();
+        Ok(home.nodes()?.into_iter().chain(more).collect())
+    }
+
+    /// Frees the disk space of a recovery that was never decided on. A draft that cannot be deleted
+    /// does no harm, because it is used only for its own cluster ID.
+    pub(in crate::machine::hosts) fn delete_recovery_drafts(&self) {
+        let (home, wanted) = (&self.observer.home, &self.observer.spec().wanted);
+        if self.observer.host.switching_to.is_none() {
+            for node in self.nodes_with_homes(wanted.nodes.keys()).unwrap_or_default() {
+                let _ = home.node_home(&node).delete_recovery_draft();
+            }
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! What an agent does after each step for `spec.tls`, `spec.auth`, `spec.backup` and `spec.restore`.
+//!
+//! | Field | Who does the work |
+//! |---|---|
+//! | `tls` | Each agent keeps its own certificates, and the lead agent begins each stage |
+//! | `auth` | The lead agent |
+//! | `backup` | Each agent runs a job. Of jobs that share a store, one works and the others wait |
+//! | `restore` | The agent of the first node |
+//!
+//! What the lead agent decides takes effect only after most agents have stored it with the spec
+//! (safety 33).
+
+use quorate_agent::passwords::find_password_problems;
+use quorate_backup::Keys;
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::spec::BackupSpec;
+use quorate_cluster::tls::TlsFault;
+use quorate_cluster::{Fault, Timestamp};
+use quorate_io::clock::Clock;
+use quorate_plan::report::ServiceStatus;
+use quorate_reconcile::Outcome;
+use quorate_reconcile::membership::not_now;
+
+use super::HostError;
+use super::agent::HostAgent;
+use super::observe::observation::HostObservation;
+use super::observe::survey::{NoPage, Survey};
+use super::pages::page::HostCertificates;
+use super::spec::Progress;
+use super::tls::{OtherHosts, compare_tls};
+
+/// The pause before a backup that could not be exported is read again.
+const EXPORT_RETRY_MS: u64 = 10_000;
+/// How often the key of the backups is read again.
+const KEY_CHECK_MS: u64 = 5_000;
+
+/// What an agent keeps of this work between turns.
+#[derive(Debug, Default)]
+pub(super) struct Services {
+    pub(super) certificates: Option<HostCertificates>,
+    pub(super) other_hosts: OtherHosts,
+    /// Why certificates could not be copied out of the home.
+    pub(super) copy_problems: Vec<String>,
+    /// The state of this host's job; `None` if that of another host does the work.
+    pub(super) own_backup: Option<BackupStatus>,
+    /// The checksum of this host's public key for backups, and when its file was read.
+    pub(super) backup_key: Option<(u32, Timestamp)>,
+    pub(super) status: ServiceStatus,
+    /// What is wrong with this host's own certificates.
+    pub(super) tls_faults: Vec<TlsFault>,
+    /// Why this host's backup job fails, if that of another host works.
+    pub(super) hidden_backup_problem: Option<String>,
+
+    /// What would fail if this host had to do the work of another, such as a missing file.
+    standby_problems: Vec<String>,
+    /// Why the backup of `spec.restore` could not be exported, and when.
+    export_failure: Option<(String, Timestamp)>,
+}
+
+impl Services {
+    pub(super) fn note_other_hosts(&mut self, survey: &Survey) {
+        self.other_hosts = OtherHosts::of(survey);
+    }
+
+    /// Reports a host that shares the store and has another key. Whatever its job stored after a
+    /// takeover would pass its drills, and be lost with that host.
+    fn compare_backup_keys(&mut self, spec: Option<&BackupSpec>, survey: &Survey) -> Option<Fault> {
+        let now = Clock.steady_now();
+        if self.backup_key.is_none_or(|(_, read_at)| now.since(read_at) >= KEY_CHECK_MS) {
+            // The job reports a file that cannot be read.
+            let file = spec.and_then(|it| it.identity().file);
+            let keys = file.and_then(|it| Keys::load(&[], Some(it.as_ref())).ok());
+            self.backup_key = keys.map(|it| (it.fingerprint(), now));
+        }
+        let (own, _) = self.backup_key?;
+        let mut others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
+        let (address, _) = others.find(|(_, page)| {
+            page.as_ref().is_ok_and(|it| {
+                // Jobs that both work have stores of their own.
+                let shares_store = it.backup.is_none() || self.own_backup.is_none();
+                shares_store && it.backup_key.is_some_and(|key| key != own)
+            })
+        })?;
+        let cause = format!("{address} has another key in identityFile");
+        Some(Fault::new(cause, "give all hosts the same file"))
+    }
+
+    /// What a person should look at on this host.
+    pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
+        let export_failure = self.export_failure.as_ref().map(|it| &it.0);
+        export_failure.into_iter().chain(&self.standby_problems).chain(&self.copy_problems)
+    }
+}
+
+impl HostAgent {
+    /// Has this host's backup job store its last changes, and waits until it has ended.
+    pub async fn stop_backup_job(&mut self) {
+        self.local.backup_job.stop().await;
+    }
+
+    /// As the lead agent, changes the progress under a new number, so that the others take it over.
+    pub(super) fn record_progress(
+        &mut self,
+        survey: &Survey,
+        change: impl FnOnce(&mut Progress),
+    ) -> Result<(), HostError> {
+        let mut progress = self.observer.progress();
+        let Some((term, in_force)) = survey.leading_term().zip(self.observer.host.spec.as_mut())
+        else {
+            return Ok(());
+        };
+        change(&mut progress);
+        in_force.progress = Progress { number: progress.number.next(term), ..progress };
+        self.persist()
+    }
+
+    pub(super) async fn run_job_and_report(
+        &mut self,
+        observation: &HostObservation,
+    ) -> Result<(), HostError> {
+        let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
+        let own_tls = self.report_own_tls();
+        self.services.tls_faults = own_tls.iter().flat_map(|it| it.faults.clone()).collect();
+        let tls = own_tls.map(|it| compare_tls(it, survey));
+        let auth = spec.auth.as_ref().map(|declared| {
+            let mut status = self.observer.progress().auth.unwrap_or_default();
+            status.add_declared(declared);
+            status
+        });
+        let recorded_auth = auth.clone().or(self.observer.progress().auth);
+        // The job's command depends on the first of these files.
+        let home = self.observer.home.clone();
+        let recorded =
+            home.update_status(tls.as_ref()).and(home.update_status(recorded_auth.as_ref()));
+
+        // A host that was removed takes no backups. One that was left behind by a recovery does so
+        // only while its cluster accepts writes, because a person may choose to keep that one.
+        let mut places =
+            self.observer.spec().wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+        let is_live = observation.rejoin.is_none() || survey.members.known().is_some();
+        let is_member = is_live && places.any(|it| survey.is_own(it));
+        // The job refuses endpoints that are of different clusters.
+        let in_cluster = survey
+            .places
+            .values()
+            .filter(|it| !survey.page_at(it).is_err_and(NoPage::is_other_cluster));
+        let endpoints: Vec<_> = in_cluster.map(|it| it.client_url.clone()).collect();
+        let began_with_data = !self.observer.host.recoveries.is_empty()
+            || self.observer.spec().adopted_cluster.is_some();
+        let own = self
+            .local
+            .run_backup_job(
+                spec.backup.as_ref().filter(|_| is_member),
+                &endpoints,
+                spec.root_password_file(),
+                began_with_data,
+            )
+            .await?;
+        self.services.own_backup = own.clone().filter(|_| !self.local.backup_job.is_standby());
+        let working = observation.backup_elsewhere();
+        // The other hosts show the job that works, so this is where they learn of one that does not.
+        let own_problem = self.services.own_backup.as_ref().and_then(|it| it.problem.as_ref());
+        let hidden = own_problem.filter(|_| working.as_ref().is_some_and(|it| it.ready));
+        let passwords = spec.auth.iter().flat_map(find_password_problems);
+        self.services.hidden_backup_problem =
+            hidden.map(|it| format!("its backup job fails: {it}"));
+        self.services.standby_problems = passwords.collect();
+        let mut backup =
+            self.services.own_backup.clone().or(working.filter(|_| own.is_some())).or(own);
+        let other_key = self.services.compare_backup_keys(spec.backup.as_ref(), survey);
+        if let Some(status) = backup.as_mut().filter(|it| it.problem.is_none()) {
+            status.set_fault(other_key);
+        }
+        self.services.status = ServiceStatus { tls, auth, backup };
+        recorded.and(home.update_status(self.services.status.backup.as_ref()))?;
+
+        if !self.observer.spec().wanted.is_restored {
+            self.services.export_failure = None;
+            self.local.delete_snapshot()?;
+        }
+        Ok(())
+    }
+
+    /// Makes the snapshot if the cluster is to be founded from a backup. Returns why it cannot be
+    /// founded now.
+    pub(super) async fn export_backup(&mut self) -> Option<Outcome> {
+        let spec = self.observer.spec();
+        let restore = spec.given.restore.clone().filter(|_| spec.wanted.is_restored)?;
+        let is_recent = |it: &(String, Timestamp)| Clock.steady_now().since(it.1) < EXPORT_RETRY_MS;
+        if !self.services.export_failure.as_ref().is_some_and(is_recent) {
+            let mut lines = Vec::new();
+            let result = self
+                .local
+                .export_backup(&spec.given, &restore, &mut |it| lines.push(it.to_owned()))
+                .await;
+            let failure = |why| (format!("spec.restore: {why}"), Clock.steady_now());
+            self.events.extend(lines.into_iter().filter(|_| result.is_ok()));
+            self.services.export_failure = result.err().map(failure);
+        }
+        self.services.export_failure.as_ref().map(|it| not_now(it.0.clone()))
+    }
+}

@@ -1,0 +1,67 @@
+//! Says which backup job a cluster needs whose nodes Quorate runs on this machine.
+
+use quorate_agent::home::read_config;
+use quorate_cluster::Timestamp;
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::backup_job::ClusterName;
+use quorate_cluster::spec::BackupSpec;
+use quorate_io::clock::Clock;
+
+use super::{LocalError, LocalNodes};
+
+/// How often the job is looked after.
+const CHECK_INTERVAL_MS: u64 = 900;
+
+/// What is kept of the backups between turns, besides the job.
+#[derive(Debug, Default)]
+pub(super) struct BackupTimes {
+    checked_at: Option<Timestamp>,
+    /// When a change last asked for a full.
+    pub(super) full_requested_at: Option<Timestamp>,
+}
+
+impl LocalNodes {
+    /// Starts, restarts or stops the job so that it takes these backups, and returns their state.
+    /// The job runs only for a cluster that is founded.
+    ///
+    /// # Errors
+    ///
+    /// The home cannot be read or written. Whatever fails in the job is a part of the state.
+    pub async fn reconcile_backup(
+        &mut self,
+        backup: Option<&BackupSpec>,
+    ) -> Result<Option<BackupStatus>, LocalError> {
+        let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
+        let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
+        let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
+        let status = self.run_backup_job(backup, &urls, None, false).await?;
+        self.home.update_status(status.as_ref())?;
+        Ok(status)
+    }
+
+    /// As [`Self::reconcile_backup`], for the members at these URLs, and without recording the
+    /// state. `began_with_data` is for a cluster that was adopted, or recovered on several hosts.
+    pub(crate) async fn run_backup_job(
+        &mut self,
+        backup: Option<&BackupSpec>,
+        endpoints: &[String],
+        root_password_file: Option<&str>,
+        began_with_data: bool,
+    ) -> Result<Option<BackupStatus>, LocalError> {
+        let now = Clock.steady_now();
+        if self.backup_times.checked_at.is_some_and(|at| now.since(at) < CHECK_INTERVAL_MS) {
+            return Ok(self.backup_job.status());
+        }
+        self.backup_times.checked_at = Some(now);
+        let file = self.home.read_record()?;
+        let name = file.as_ref().map(|file| ClusterName::without_namespace(&file.name));
+        let founding = file.and_then(|file| file.record.founding);
+        let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
+        let wanted =
+            backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
+        let wanted = wanted.map(|it| it.with_full_after(self.backup_times.full_requested_at));
+        let wanted = wanted.zip(name).map(|(job, name)| job.with_cluster_name(&name));
+        let began_with_data = began_with_data || founding.is_some_and(|own| own.is_restore());
+        Ok(self.backup_job.keep_running(backup.zip(wanted), endpoints, began_with_data).await)
+    }
+}

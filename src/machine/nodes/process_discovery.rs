@@ -1,0 +1,157 @@
+//! Finds the processes of nodes through `/proc`, even after their home directory was deleted.
+//!
+//! Each process of a node keeps `HOME/NODE/lock` open as long as it runs, and Linux reports the
+//! path of an open file even after the file was deleted. Processes in another mount namespace, such
+//! as those in containers, are left out, because the same path means another directory there.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_agent::paths::real_path;
+use quorate_cluster::NodeName;
+use quorate_node::home::ProcessRef;
+use rustix::process::Signal;
+
+use super::LocalError;
+use super::process::{KILL_TIMEOUT, STOP_GRACE_PERIOD, wait_until};
+
+/// A running process of a node that `quorate up` has started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscoveredProcess {
+    /// The home directory of the node's cluster.
+    pub home: PathBuf,
+    /// The node's name.
+    pub node: NodeName,
+    /// The process itself, as pid and start time.
+    pub process: ProcessRef,
+    /// Whether the process is `quorate node`, which passes signals on to the engine that it
+    /// started.
+    pub is_wrapper: bool,
+    /// Whether the node's home was deleted since the process was started.
+    pub is_home_deleted: bool,
+}
+
+/// The processes of all nodes on this machine, as far as this user may see them.
+pub fn discover_processes() -> Vec<DiscoveredProcess> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
+    pids.filter_map(discover_process).collect()
+}
+
+/// The processes of the nodes of one cluster. `home` is the cluster's home directory.
+pub fn discover_processes_in(home: &Path) -> Vec<DiscoveredProcess> {
+    let home = real_path(home);
+    discover_processes().into_iter().filter(|it| it.home == home).collect()
+}
+
+/// The process with this pid, if it belongs to a node and this user may see that.
+fn discover_process(pid: u32) -> Option<DiscoveredProcess> {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let arguments: Vec<_> = arguments.split(|byte| *byte == 0).collect();
+    let home_argument = match arguments.as_slice() {
+        [_, b"node", b"--node-home", home, ..] => Some(path_from_bytes(home)),
+        _ => None,
+    };
+    let is_engine = |it: &&[u8]| it.starts_with(b"--data-dir=") && it.ends_with(b"/data");
+    if home_argument.is_none() && !arguments.iter().any(is_engine) {
+        return None;
+    }
+    let process = ProcessRef::of(pid).ok().filter(ProcessRef::is_alive)?;
+    let mount_namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/mnt"));
+    let (dir, is_home_deleted) = match mount_namespace(&pid.to_string()) {
+        Ok(theirs) if mount_namespace("self").is_ok_and(|ours| ours == theirs) => {
+            // A process that was just started may not have opened its lock yet. Its arguments name
+            // the home too.
+            let from_arguments =
+                || home_argument.as_ref().map(|dir| (real_path(dir), !dir.exists()));
+            home_of_open_lock(pid).or_else(from_arguments)?
+        }
+        Ok(_) => return None,
+        // For a process of another user, only the arguments can be read.
+        Err(_) => home_argument.clone().map(|dir| (dir.clone(), !dir.exists()))?,
+    };
+    let node = NodeName(dir.file_name()?.to_str()?.to_owned());
+    let home = dir.parent()?.to_owned();
+    Some(DiscoveredProcess {
+        home,
+        node,
+        process,
+        is_wrapper: home_argument.is_some(),
+        is_home_deleted,
+    })
+}
+
+/// The home directory of the node whose lock file this process has open, and whether that file was
+/// deleted.
+fn home_of_open_lock(pid: u32) -> Option<(PathBuf, bool)> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+    descriptors.filter_map(|it| fs::read_link(it.path()).ok()).find_map(|path| {
+        let is_deleted = match path.file_name()?.to_str()? {
+            "lock" => false,
+            "lock (deleted)" => true,
+            _ => return None,
+        };
+        Some((path.parent()?.to_owned(), is_deleted))
+    })
+}
+
+fn path_from_bytes(bytes: &[u8]) -> PathBuf {
+    use std::os::unix::ffi::OsStrExt;
+    PathBuf::from(std::ffi::OsStr::from_bytes(bytes))
+}
+
+/// Ends all processes of a node: with SIGTERM and after a grace period with SIGKILL, or at once
+/// with SIGKILL if `by_force`.
+pub(super) async fn stop_discovered_processes(
+    home: &Path,
+    node: &NodeName,
+    by_force: bool,
+) -> Result<(), LocalError> {
+    let of_node = || discover_processes_in(home).into_iter().filter(|it| it.node == *node);
+    let remaining: Vec<_> = of_node().collect();
+    if remaining.is_empty() {
+        return Ok(());
+    }
+    if !by_force {
+        // `quorate node` passes the signal on to its engine, which must not get it twice.
+        let has_wrapper = remaining.iter().any(|it| it.is_wrapper);
+        let signalled = remaining.iter().filter(|it| it.is_wrapper == has_wrapper);
+        send_signal(signalled.map(|it| it.process), Signal::TERM);
+        if wait_until_ended(&remaining, STOP_GRACE_PERIOD).await {
+            return Ok(());
+        }
+    }
+    let remaining: Vec<_> = of_node().collect();
+    send_signal(remaining.iter().map(|it| it.process), Signal::KILL);
+    if wait_until_ended(&remaining, KILL_TIMEOUT).await {
+        return Ok(());
+    }
+    Err(LocalError::Unstoppable { node: home.join(&node.0) })
+}
+
+fn send_signal(processes: impl Iterator<Item = ProcessRef>, signal: Signal) {
+    for process in processes {
+        if let Err(error) = process.signal(signal) {
+            tracing::debug!(?process, %error, "signal not delivered");
+        }
+    }
+}
+
+/// Waits for all these processes to end. False if one still runs after the time limit.
+async fn wait_until_ended(processes: &[DiscoveredProcess], limit: Duration) -> bool {
+    wait_until(limit, || processes.iter().all(|it| !it.process.is_alive())).await
+}
+
+/// The nodes and the pids of their processes as text, such as
+/// `etcd1 (pid 12), etcd2 (pid 13 and 14)`.
+pub fn describe_processes(running: &[DiscoveredProcess]) -> String {
+    let names: BTreeSet<_> = running.iter().map(|it| &it.node).collect();
+    let pids = |name: &NodeName| {
+        let own = running.iter().filter(|it| it.node == *name);
+        own.map(|it| it.process.pid.to_string()).collect::<Vec<_>>().join(" and ")
+    };
+    let descriptions: Vec<_> = names.iter().map(|it| format!("{it} (pid {})", pids(it))).collect();
+    descriptions.join(", ")
+}
