@@ -1,7 +1,7 @@
 //! The command `quorate apply`, which puts a spec in force on all hosts of a cluster.
 
-use super::ask::confirm;
 use super::prelude::*;
+use super::terminal::ask::confirm;
 
 /// Put a cluster file in force on all hosts of a cluster
 ///

@@ -1,8 +1,8 @@
 //! The command `quorate down`, which stops the members of a cluster and may delete its data.
 
-use super::ask::confirm;
-use super::cluster_args::ClusterArg;
+use super::args::cluster::ClusterArg;
 use super::prelude::*;
+use super::terminal::ask::confirm;
 use crate::access::Stop;
 
 /// Stop the members of a cluster; their data stays

@@ -1,71 +1,43 @@
 //! The `quorate` command line: parses the arguments and calls the module of the chosen command.
 //!
-//! Each command has a module of its own. The decisions about members are not made here, but in
+//! Each command has a module of its own, most of them in a folder for their heading in `--help`.
+//! The decisions about members are not made here, but in
 //! `crates/plan/src/` and `crates/node/src/`, and the loop of `up` is in `crates/agent/src/run/`.
 //!
 //! All commands use the same exit codes. `docs/exit-codes.md` lists them.
 
 #[macro_use]
-mod print;
+mod terminal;
 
-mod adopt;
-mod agent;
 mod apply;
-mod as_member;
-mod aside;
-mod ask;
+mod args;
 mod backup;
 mod bench;
-mod bound_child;
-mod cert;
-mod check_certs;
-mod cluster_args;
+mod certificates;
 mod cluster_command;
 mod completions;
-mod convert;
-mod copy_self;
 mod crd;
-mod create_ca;
 mod down;
-mod etcd;
 mod etcdctl;
-mod given_options;
 mod help;
+mod hidden;
 mod init;
-mod init_care;
-mod init_key;
-mod init_kubeadm;
-mod inspect;
 mod install;
 mod kubectl;
-mod kubectl_status;
 mod list;
-mod log_queue;
-mod logging;
-mod login_args;
-mod man_pages;
+mod members;
 mod moves;
-mod node;
 mod operator;
-mod output;
 mod plan;
 mod prelude;
-mod progress;
-mod recover;
-mod release;
-mod render;
-mod replace;
-mod rotate_ca;
-mod screen;
+mod repair;
 mod snapshot;
 mod status;
-mod tls_args;
 mod top;
 mod ui;
 mod up;
 #[cfg(test)]
 mod verdicts;
-mod view;
 
 use std::ffi::OsString;
 use std::process::{ExitCode, Termination};
@@ -75,7 +47,13 @@ use quorate_agent::RunError;
 use quorate_agent::home::ClusterHomeError;
 use quorate_cluster::render::caller::ERROR_PREFIX;
 
-use self::cluster_args::{AnyClusterArgs, ClusterArg, HomeOrEndpoints, HostHomeArg, On};
+use self::args::cluster::{AnyClusterArgs, ClusterArg, HomeOrEndpoints, HostHomeArg, On};
+use self::certificates::{cert, check_certs, create_ca, rotate_ca};
+use self::hidden::{as_member, bound_child, copy_self, man_pages};
+use self::members::{convert, etcd, node, render};
+use self::moves::{adopt, hand_over, promote, release};
+use self::repair::{aside, inspect, recover, replace};
+use self::terminal::{ask, print};
 use crate::access::homes::{known_clusters, next_command};
 use crate::access::{AccessError, BadInput};
 
@@ -119,16 +97,16 @@ struct Cli {
 /// `run`, which returns `()` or an exit code. In `module on Options`, its `Args` are a `ClusterCommand`, and
 /// these options name the cluster.
 macro_rules! commands {
-    (@args $($module:ident)::+) => { $($module)::+::Args };
-    (@args $($module:ident)::+, $options:ty) => { On<$($module)::+::Args, $options> };
-    (@run $($module:ident)::+) => { $($module)::+::run };
-    (@run $($module:ident)::+, $options:ty) => { On::run };
+    (@args $module:ident) => { $module::Args };
+    (@args $module:ident, $options:ty) => { On<$module::Args, $options> };
+    (@run $module:ident) => { $module::run };
+    (@run $module:ident, $options:ty) => { On::run };
     ($($heading:literal {
-        $($(#[$attribute:meta])? $name:ident: $($module:ident)::+ $(on $options:ty)?),* $(,)?
+        $($(#[$attribute:meta])? $name:ident: $module:ident $(on $options:ty)?),* $(,)?
     })*) => {
         #[derive(Subcommand)]
         enum Command {
-            $($($(#[$attribute])? $name(commands!(@args $($module)::+ $(, $options)?)),)*)*
+            $($($(#[$attribute])? $name(commands!(@args $module $(, $options)?)),)*)*
         }
 
         impl Command {
@@ -137,7 +115,7 @@ macro_rules! commands {
 
             fn run(self) -> anyhow::Result<ExitCode> {
                 match self {
-                    $($(Command::$name(args) => commands!(@run $($module)::+ $(, $options)?)(args).map(Termination::report),)*)*
+                    $($(Command::$name(args) => commands!(@run $module $(, $options)?)(args).map(Termination::report),)*)*
                 }
             }
         }
@@ -156,7 +134,7 @@ commands! {
     }
     "Move from etcd and back" {
         Adopt: adopt, Release: release on HostHomeArg,
-        Promote: moves::promote on HomeOrEndpoints, HandOver: moves::hand_over on HomeOrEndpoints,
+        Promote: promote on HomeOrEndpoints, HandOver: hand_over on HomeOrEndpoints,
     }
     "Run members yourself" { Node: node, Render: render, Convert: convert }
     "Other" {

@@ -9,8 +9,8 @@ use quorate_node::embedded::LogSettings;
 use quorate_operator::{LeaseRef, Options, run as run_operator};
 use tokio::sync::watch;
 
-use super::logging;
 use super::prelude::*;
+use super::terminal::logging;
 
 /// Run the Kubernetes operator, which manages EtcdCluster resources
 ///

@@ -6,9 +6,9 @@ use quorate_plan::report::Platform;
 use quorate_plan::{MemberCounts, PlannedStep, Step, simulate};
 use serde::Serialize;
 
-use super::cluster_args::HomeArg;
+use super::args::cluster::HomeArg;
 use super::prelude::*;
-use super::view;
+use super::terminal::view;
 use crate::access::{Preview, preview};
 
 /// The simulation ends after this many steps. No real plan is that long. A longer one means that

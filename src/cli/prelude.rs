@@ -7,7 +7,7 @@ pub(super) use std::time::Duration;
 pub(super) use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
 pub(super) use super::cluster_command::{ClusterCommand, block_on, until_signal};
-pub(super) use super::output::{
+pub(super) use super::terminal::output::{
     OutputArg, count, human_bytes, or_dash, print_lines, table, warn_of,
 };
 pub(super) use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, Failure};

@@ -13,10 +13,10 @@ use quorate_plan::report::{ClusterHealth, Platform, ProblemView, Report, Service
 use quorate_plan::{MemberCounts, Step};
 use serde::Serialize;
 
-use super::cert::describe_tls;
-use super::kubectl_status;
+use super::certificates::cert::describe_tls;
+use super::kubectl::clusters;
 use super::prelude::*;
-use super::view::{self, labelled};
+use super::terminal::view::{self, labelled};
 use crate::access::{self, ClusterState, HomeReport, HostView, LastStatus, MemberView, UpState};
 
 /// Show the state of a cluster, its problems and the next step
@@ -123,7 +123,7 @@ impl ClusterCommand for Args {
         let status = match Box::pin(cluster.report()).await? {
             access::Report::Observed(report) => status_view(*report),
             access::Report::Published(it) => {
-                return kubectl_status::print_cluster(&it, self.output);
+                return clusters::print_cluster(&it, self.output);
             }
         };
         self.output.print(&status, || describe(&status))?;

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::BackupSpec;

@@ -12,8 +12,8 @@ use quorate_cluster::ClusterId;
 use quorate_cluster::spec::BucketSpec;
 
 use crate::access::HomeSelector;
-use crate::cli::given_options::GivenOptions;
-use crate::cli::login_args::LoginArgs;
+use crate::cli::args::given::GivenOptions;
+use crate::cli::args::login::LoginArgs;
 use crate::cli::prelude::*;
 
 #[derive(clap::Args)]

@@ -19,7 +19,7 @@ use super::relay;
 use crate::access::BackupCall;
 use crate::cli::prelude::*;
 use crate::cli::snapshot::OutputFile;
-use crate::cli::view::has_keyboard;
+use crate::cli::terminal::view::has_keyboard;
 
 /// The plugin's own `--namespace` is that of the cluster, so the one of `undelete` has this name.
 const DELETED_NAMESPACE: &str = "deleted-namespace";

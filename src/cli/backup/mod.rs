@@ -165,7 +165,7 @@ fn find_caller() -> Option<Caller> {
 }
 
 fn run_as_child(parent: u32, arguments: &[String]) -> Result<ExitCode> {
-    super::bound_child::end_with_parent(parent)?;
+    super::hidden::bound_child::end_with_parent(parent)?;
     Err(own_program(arguments).exec().into())
 }
 
@@ -176,7 +176,7 @@ pub(super) fn run_interruptibly<T: Send + 'static>(
     work: impl FnOnce(&ProgressBar) -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let mut signals = StopSignals::new()?;
-    let bar = super::progress::spinner("listing the backups");
+    let bar = super::terminal::progress::spinner("listing the backups");
     let shown = bar.clone();
     let result = quorate_backup::block_on(async {
         tokio::select! {

@@ -10,16 +10,15 @@ use quorate_backup::{
 use quorate_cluster::Timestamp;
 use quorate_cluster::render::backup::CLUSTER_NAME_VARIABLE;
 use quorate_cluster::spec::BackupSpec;
-use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
-use quorate_io::sockets;
+use quorate_io::{StopSignals, sockets};
 use quorate_node::embedded::LogSettings;
 use quorate_node::listen_urls;
 
 use super::args::{SourceArgs, StoreArgs};
 use super::{OWN_PROGRAM, own_program};
-use crate::cli::logging;
 use crate::cli::prelude::*;
+use crate::cli::terminal::logging;
 
 /// How long the last changes may take to be stored after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::options::{AmountOptions, Options};
 use super::stats::{LoadStats, per_second};
 use crate::cli::prelude::*;
-use crate::cli::progress;
+use crate::cli::terminal::progress;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the last operations may take to end after the load was stopped.

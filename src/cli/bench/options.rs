@@ -10,8 +10,8 @@ use quorate_io::tls::Tls;
 
 use crate::access::homes::unnamed::{self, Unnamed};
 use crate::access::{HomeSelector, Selector};
-use crate::cli::cluster_args::ClusterArg;
-use crate::cli::login_args::LoginArgs;
+use crate::cli::args::cluster::ClusterArg;
+use crate::cli::args::login::LoginArgs;
 use crate::cli::prelude::*;
 
 /// By default, members accept only requests up to 1.5 MiB, but that limit can be raised.

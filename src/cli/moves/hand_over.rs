@@ -5,9 +5,9 @@ use quorate_cluster::moves::{MovePhase, MoveRequest};
 use quorate_io::StopSignals;
 
 use super::target::{SCAN_TIMEOUT, Target};
-use crate::cli::ask::{confirm, confirm_by_name};
 use crate::cli::prelude::*;
 use crate::cli::snapshot::OutputFile;
+use crate::cli::terminal::ask::{confirm, confirm_by_name};
 
 /// Stop serving, and write a snapshot from which etcd goes on
 ///

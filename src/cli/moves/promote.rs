@@ -3,8 +3,8 @@
 use quorate_cluster::moves::{MovePhase, MoveRequest, MoveStatus};
 
 use super::target::Target;
-use crate::cli::ask::{confirm, confirm_by_name};
 use crate::cli::prelude::*;
+use crate::cli::terminal::ask::{confirm, confirm_by_name};
 
 /// Let a standby take the place of its source
 ///

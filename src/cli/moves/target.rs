@@ -7,7 +7,7 @@ use quorate_io::StopSignals;
 
 use crate::access::Members;
 use crate::cli::prelude::*;
-use crate::cli::progress::spinner;
+use crate::cli::terminal::progress::spinner;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The checks before a promotion read all data of both clusters.

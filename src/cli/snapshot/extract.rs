@@ -12,8 +12,8 @@ use quorate_node::upstream::EtcdBinary;
 use super::format::FormatArgs;
 use super::output::OutputFile;
 use crate::cli::backup::{OWN_PROGRAM, print_warnings, run_interruptibly};
-use crate::cli::output::OutputFormat;
 use crate::cli::prelude::*;
+use crate::cli::terminal::output::OutputFormat;
 
 /// Make a snapshot of the data directory of a stopped member
 ///

@@ -29,7 +29,7 @@ impl InputFile {
     pub(super) fn open(path: &Path, activity: &'static str, passes: u64) -> Result<InputFile> {
         let file = open_snapshot(path)?;
         let file_bytes = file.metadata().map_or(0, |it| it.len());
-        let bar = crate::cli::progress::bar(activity, file_bytes.saturating_mul(passes));
+        let bar = crate::cli::terminal::progress::bar(activity, file_bytes.saturating_mul(passes));
         let (version, file) = (version(&file).ok(), Arc::new(file));
         Ok(InputFile { file, position: 0, version, bar, is_interrupted: Arc::default() })
     }

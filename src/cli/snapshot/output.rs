@@ -13,7 +13,7 @@ use super::input::InputFile;
 use super::status::{CHECK_PASSES, CheckedFile, check_file};
 use crate::cli::backup::ScratchGuard;
 use crate::cli::prelude::*;
-use crate::cli::progress;
+use crate::cli::terminal::progress;
 
 /// A file that is being written. Dropping it removes what was written.
 pub(in crate::cli) struct OutputFile {

@@ -12,8 +12,8 @@ use super::extract::Args;
 use super::output::{OutputFile, parent_dir};
 use crate::access::recovery::{REPORT_END, REPORT_START};
 use crate::cli::backup::{print_warnings, run_interruptibly};
-use crate::cli::output::OutputFormat;
 use crate::cli::prelude::*;
+use crate::cli::terminal::output::OutputFormat;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -9,7 +9,7 @@ use quorate_io::clock::Clock;
 use super::OutputFile;
 use super::status::CheckedFile;
 use crate::access::{Members, Selector};
-use crate::cli::cluster_args::AnyClusterArgs;
+use crate::cli::args::cluster::AnyClusterArgs;
 use crate::cli::prelude::*;
 
 /// How long a member may send nothing. Quorate's engine reads all its data before the first piece.

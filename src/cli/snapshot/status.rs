@@ -4,8 +4,8 @@ use quorate_engine::snapshot_file::{self, Checksum, FileError, Summary};
 use serde::Serialize;
 
 use super::input::{InputFile, to_command_error};
-use crate::cli::output::OutputFormat;
 use crate::cli::prelude::*;
+use crate::cli::terminal::output::OutputFormat;
 
 /// Check a snapshot file, and show its revision, keys and leases
 ///

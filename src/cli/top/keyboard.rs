@@ -8,7 +8,7 @@ use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 
-use crate::cli::view::has_keyboard;
+use crate::cli::terminal::view::has_keyboard;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

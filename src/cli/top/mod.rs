@@ -17,11 +17,11 @@ use quorate_io::StopSignals;
 
 use self::keyboard::Keyboard;
 use self::table::Layout;
-use super::cluster_args::AnyClusterArgs;
-use super::output::OutputFormat;
+use super::args::cluster::AnyClusterArgs;
 use super::prelude::*;
 use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
-use super::view::{screen_size, terminal_width};
+use super::terminal::output::OutputFormat;
+use super::terminal::view::{screen_size, terminal_width};
 use crate::top::{Grouping, Options, Report, Session, TopError, report_on_file};
 use crate::visible_text::{parse_prefix, parse_separators};
 
@@ -158,7 +158,7 @@ impl ClusterCommand for Choice {
         let first = async {
             let mut session = Session::open(&members, options, progress::show()).await?;
             let interval = self.interval.unwrap_or(FIRST_INTERVAL);
-            let _spinner = super::progress::spinner("measuring the rates");
+            let _spinner = super::terminal::progress::spinner("measuring the rates");
             session.report(interval, layout().prefixes).await.map(|it| (session, it))
         };
         let (mut session, mut report) =

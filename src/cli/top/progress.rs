@@ -23,7 +23,8 @@ pub(super) fn show() -> OnProgress {
         }
         Progress::Advanced { activity, done_bytes, total_bytes } if is_terminal => {
             let mut bar = bar.lock();
-            let bar = bar.get_or_insert_with(|| crate::cli::progress::bar(activity, total_bytes));
+            let bar = bar
+                .get_or_insert_with(|| crate::cli::terminal::progress::bar(activity, total_bytes));
             if bar.prefix() != activity {
                 bar.set_prefix(activity);
             }

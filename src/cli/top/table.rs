@@ -1,7 +1,7 @@
 //! Lays out a report as tables. Names of keys are in the last column, because they can have any length.
 
 use crate::cli::prelude::*;
-use crate::cli::view::wrap_words;
+use crate::cli::terminal::view::wrap_words;
 use crate::top::{ClientLoad, Report, Row, Source, Usage};
 
 const USUAL_SEPARATORS: [char; 5] = [':', '|', '.', '_', '-'];

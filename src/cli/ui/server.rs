@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Args;
 use crate::access::pages::Pages;
 use crate::cli::prelude::*;
-use crate::cli::print;
+use crate::cli::terminal::print;
 
 const DEFAULT_PORT: u16 = 2390;
 /// Is followed by the name of a cluster, or by nothing for all of them.

@@ -16,7 +16,9 @@ use quorate_reconcile::metrics::{Metrics, PlatformFacts};
 use quorate_reconcile::{Outcome, Turn};
 use serde_json::{Value, json};
 
-use super::{kubectl_status, status, view};
+use super::kubectl::clusters;
+use super::status;
+use super::terminal::view;
 use crate::access::pages;
 
 struct Row {
@@ -102,10 +104,10 @@ fn of_pods_then(mut paper: Paper, is_operator_ready: bool, then: fn(&mut Paper))
     assert_eq!(page["sentence"], verdict.sentence);
     let mut outputs = Outputs {
         short: String::new(),
-        printed: kubectl_status::status_lines(status, &verdict).join("\n"),
+        printed: clusters::status_lines(status, &verdict).join("\n"),
         rest: format!("{}\n{events:?}\n{page}", json!(status)),
     };
-    outputs.add_status(&verdict.sentence, kubectl_status::exit_code(&verdict), &verdict.problems);
+    outputs.add_status(&verdict.sentence, clusters::exit_code(&verdict), &verdict.problems);
     outputs.add("blocked", status.blocked.as_ref().map_or("", |it| &it.reason));
     outputs.add("conditions", &describe_conditions(status));
     outputs.add("events", &listed(events.into_iter().map(|it| it.reason)));

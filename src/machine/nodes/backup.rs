@@ -3,7 +3,7 @@
 use quorate_agent::home::read_config;
 use quorate_cluster::Timestamp;
 use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::backup_job::ClusterName;
+use quorate_cluster::backup::job::ClusterName;
 use quorate_cluster::spec::BackupSpec;
 use quorate_io::clock::Clock;
 

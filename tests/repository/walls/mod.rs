@@ -19,9 +19,11 @@ use source::{Named, Path as P};
 /// Modules, and those that they may not import.
 const APART: &[(&str, &[&str])] = &[
     ("quorate/access", &["quorate/cli"]),
-    ("quorate/local", &["quorate/cli", "quorate/access", "operator", "quorate/external"]),
-    ("quorate/hosts", &["quorate/cli", "quorate/access", "operator", "quorate/external"]),
-    ("quorate/external", &["quorate/cli", "quorate/access", "operator", "quorate/local/process"]),
+    ("quorate/machine", &["quorate/cli", "quorate/access", "operator", "quorate/external"]),
+    ("quorate/machine/nodes", &["quorate/machine/single", "quorate/machine/hosts"]),
+    ("quorate/machine/single", &["quorate/machine/hosts"]),
+    ("quorate/machine/hosts", &["quorate/machine/single"]),
+    ("quorate/external", &["quorate/cli", "quorate/access", "operator", "quorate/machine"]),
     ("operator/write", &["operator/pods"]),
     ("operator/read", &["operator/pods", "operator/write"]),
     ("operator/cluster", OPERATOR_EFFECTS),
@@ -32,26 +34,23 @@ const APART: &[(&str, &[&str])] = &[
 ];
 
 /// What commands reach only through `quorate/access`, so that they work wherever a cluster runs.
-const PLATFORMS: &[&str] =
-    &["quorate/local", "quorate/hosts", "operator", "quorate/external", "quorate/execute"];
+const PLATFORMS: &[&str] = &["agent", "quorate/machine", "operator", "quorate/external"];
 
 /// The modules of `quorate/cli` that may import a platform all the same.
 const BESIDE_A_PLATFORM: &[&str] = &[
     // These set up or run a platform's reconciler, or write files for it.
-    "adopt",
-    "agent",
-    "create_ca",
+    "certificates/create_ca",
     "crd",
-    "init_care",
-    "init_key",
-    "init_kubeadm",
+    "init/care",
+    "init/key",
+    "init/kubeadm",
     "install",
+    "members/render",
+    "moves/adopt",
     "operator",
-    "render",
-    "screen",
     "up",
     // These read a stopped member's files as its user.
-    "as_member",
+    "hidden/as_member",
     "snapshot/extract",
     "snapshot/extract_as_member",
     // This test plays the platforms on paper.
@@ -86,19 +85,9 @@ const CRATES: &[(&str, &[&str])] = &[
 
 /// Modules, and functions that they may not name, however they are imported or called.
 const NOT_CALLED: &[(&str, &[&str])] = &[
-    ("quorate/cli", &["take_turn"]),
-    (
-        "quorate/external",
-        &[
-            "stop_nodes",
-            "LocalTurn",
-            "add_learner",
-            "add_voter",
-            "remove_member",
-            "promote_learner",
-        ],
-    ),
-    ("quorate/access", &["take_turn", "print", "println", "eprint", "eprintln"]),
+    ("quorate/cli", &["take_turn", "take_care_turn"]),
+    ("quorate/external", &["add_learner", "add_voter", "remove_member", "promote_learner"]),
+    ("quorate/access", &["take_turn", "take_care_turn", "print", "println", "eprint", "eprintln"]),
 ];
 
 /// Modules that may name but a few others of ours, and not some crates.
@@ -197,18 +186,18 @@ fn the_walls_stand() {
     }
 }
 
-const NOT_CLI: &str = "1: `quorate/local` may not import `quorate/cli`";
+const NOT_CLI: &str = "1: `quorate/machine` may not import `quorate/cli`";
 const NO_TURN: &str = "1: `quorate/cli` may not name `take_turn`";
 
 /// Faults the checker must find: the file, its text, and the faults.
 const SEEDED: &[(&str, &str, &[&str])] = &[
     // A forbidden import, in each way of writing one.
-    ("quorate/local/mod.rs", "use crate::cli::run;", &[NOT_CLI]),
-    ("quorate/local/act.rs", "fn f() { super::super::cli::run(x) }", &[NOT_CLI]),
-    ("quorate/local/mod.rs", "pub(crate) use self::super::{cli as c};", &[NOT_CLI]),
-    ("quorate/local/act.rs", "type T = Vec<crate :: cli :: Args>;", &[NOT_CLI]),
-    ("quorate/local/act.rs", "macro_rules! m { () => { use $crate::{cli::x}; } }", &[NOT_CLI]),
-    ("quorate/local/act.rs", "mod t { use super::super::super::cli; }", &[NOT_CLI]),
+    ("quorate/machine/mod.rs", "use crate::cli::run;", &[NOT_CLI]),
+    ("quorate/machine/act.rs", "fn f() { super::super::cli::run(x) }", &[NOT_CLI]),
+    ("quorate/machine/mod.rs", "pub(crate) use self::super::{cli as c};", &[NOT_CLI]),
+    ("quorate/machine/act.rs", "type T = Vec<crate :: cli :: Args>;", &[NOT_CLI]),
+    ("quorate/machine/act.rs", "macro_rules! m { () => { use $crate::{cli::x}; } }", &[NOT_CLI]),
+    ("quorate/machine/act.rs", "mod t { use super::super::super::cli; }", &[NOT_CLI]),
     ("node/lib.rs", "#[path = \"../plan/lib.rs\"]\nmod p;", &["1: `#[path]` goes round the walls"]),
     (
         "plan/rules/join.rs",
@@ -219,7 +208,7 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
         ],
     ),
     // Crates that have their own place.
-    ("quorate/local/mod.rs", "use kube::Client;", &["1: `kube` may not be named here"]),
+    ("quorate/machine/mod.rs", "use kube::Client;", &["1: `kube` may not be named here"]),
     ("quorate/cli/up.rs", "use ::k8s_openapi as k;", &["1: `k8s_openapi` may not be named here"]),
     ("node/store.rs", "extern crate sled;", &["1: `sled` may not be named here"]),
     ("client/mod.rs", "fn f() -> anyhow::Result<()> {}", &["1: `anyhow` may not be named here"]),
@@ -234,8 +223,8 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
     ),
     (
         "quorate/cli/upgrade.rs",
-        "use crate::hosts::x;",
-        &["1: a command reaches `quorate/hosts` only through `quorate/access`"],
+        "use crate::machine::hosts::x;",
+        &["1: a command reaches `quorate/machine` only through `quorate/access`"],
     ),
     (
         "quorate/access/x.rs",
@@ -352,7 +341,7 @@ const FINE: &[(&str, &str)] = &[
     ("operator/write/api.rs", "use kube::Api; use quorate_plan::Step;"),
     ("operator/decide/x.rs", "use k8s_openapi::api::Pod; use kube::ResourceExt;"),
     ("operator/crd.rs", "use k8s_openapi::x; async fn f() { println!() }"),
-    ("quorate/local/run/machine.rs", "use quorate_reconcile::take_turn;"),
+    ("quorate/machine/single/run.rs", "use quorate_reconcile::take_turn;"),
     ("io/clock.rs", "use crate::cluster::Timestamp; fn f() { SystemTime::now(); }"),
 ];
 

@@ -1,0 +1,6 @@
+//! The options that several commands share.
+
+pub(super) mod cluster;
+pub(super) mod given;
+pub(super) mod login;
+pub(super) mod tls;

@@ -1,0 +1,60 @@
+//! The command `quorate cert`, which issues a client certificate from a cluster's own CA.
+
+use quorate_cluster::tls::TlsStatus;
+
+use crate::cli::prelude::*;
+
+/// The longest common name in a certificate (RFC 5280, appendix A.1).
+const MAX_USER_BYTES: usize = 64;
+
+/// Issue a client certificate from the cluster's own CA
+///
+/// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
+/// them. With authentication, whoever has these files is the user USER. Nobody renews this
+/// certificate, and only a new CA revokes it.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  eval \"$(quorate cert alice)\"\n  \
+    quorate cert app --days 365 --out /etc/app/etcd")]
+pub(crate) struct Args {
+    /// The name of the user, which becomes the certificate's common name
+    user: String,
+    /// The directory for the files, which must not have them yet [default: ./USER]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// For how many days the certificate is valid
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+}
+
+impl ClusterCommand for Args {
+    const INTENT: Intent = Intent::Read;
+
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        let Args { user, out, days } = self;
+        if user.is_empty() || user.len() > MAX_USER_BYTES || user.contains(char::is_control) {
+            let fix = format!("write 1 to {MAX_USER_BYTES} bytes without control characters");
+            refuse!("{user:?} cannot be a common name; {fix}");
+        }
+        if out.is_none() && (user.contains('/') || user.starts_with('.')) {
+            refuse!("{user:?} is no name for a directory; choose one with --out");
+        }
+        let dir = std::path::absolute(out.unwrap_or_else(|| PathBuf::from(&user)))?;
+        println!("export {}", cluster.issue_certificate(user, days, &dir).await?);
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// The state of a cluster's TLS in one line.
+pub(in crate::cli) fn describe_tls(status: &TlsStatus) -> String {
+    let TlsStatus { stage, phase, .. } = status;
+    let mut parts = vec![format!("peers {:?}, clients {:?} ({phase})", stage.peer, stage.client)];
+    parts
+        .extend(stage.optional_certificates.then(|| "client certificates are optional".to_owned()));
+    parts.extend(status.ca.as_ref().map(|it| format!("CA {it:.12}")));
+    parts.extend(status.next_expiry.as_ref().map(|it| format!("valid until {it:.10}")));
+    if !status.plain_text_clients.is_empty() {
+        parts.push(format!("plain text from {}", status.plain_text_clients.join(", ")));
+    }
+    parts.extend(status.problem.clone());
+    parts.join("; ")
+}

@@ -1,0 +1,207 @@
+//! The texts of `quorate init --care`: the file of agents beside a running etcd, and what to do with it.
+
+use std::net::UdpSocket;
+
+use quorate_agent::network::{host_of, is_local};
+use quorate_cluster::spec::{
+    API_VERSION, BackupSpec, BucketSpec, ClusterSpec, EtcdCluster, ExternalSpec, KIND,
+    MaintenanceSpec, Metadata, StoreSpec,
+};
+use quorate_cluster::yaml::to_yaml_text;
+use quorate_cluster::{CompactWhenFull, MemberList, ReadResult};
+
+use super::key::{KeyArgs, PlannedKey};
+use crate::cli::args::tls::TlsArgs;
+use crate::cli::prelude::*;
+use crate::external::{Endpoints, Kubeadm, Observer};
+
+/// Where packages of etcd and most guides have its data.
+const USUAL_DATA_DIRS: [&str; 3] =
+    ["/var/lib/etcd", "/var/lib/etcd/default", "/var/lib/etcd/default.etcd"];
+
+const HEADER: &str =
+    "# Backups and upkeep for an etcd that Quorate does not run. Give every agent this same file.
+# The agents never start, stop, add or remove a member. docs/care.md explains each field.
+";
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Care for a running etcd")]
+pub(super) struct CareArgs {
+    /// Write the file of agents that only take backups of a running etcd and do its upkeep
+    #[arg(long)]
+    pub(super) care: bool,
+    /// Where the backups go: s3://BUCKET/FOLDER, gs://…, az://…, or a directory [default: no backups]
+    #[arg(long, value_name = "STORE", requires = "care")]
+    #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
+    backup: Option<String>,
+    /// Client URLs of an etcd that kubeadm does not run; its other members are found [default:
+    /// ETCDCTL_ENDPOINTS]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "care")]
+    #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
+    endpoints: Vec<String>,
+    /// The member's data directory on this host [default: that of the manifest, or a usual one]
+    #[arg(long, value_name = "DIR", requires = "care")]
+    data_dir: Option<PathBuf>,
+    /// A file with the password of the user root, if authentication is enabled
+    #[arg(long, value_name = "FILE", requires = "care")]
+    root_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsArgs,
+}
+
+/// Makes the key of the backups, and returns the cluster file and the next steps. That file goes to
+/// `path`, and `file` is its name, quoted for a shell.
+pub(super) fn describe(
+    args: &CareArgs,
+    key_args: &KeyArgs,
+    manifest: Option<&Path>,
+    path: &Path,
+    file: &str,
+) -> Result<(String, String)> {
+    let backup = args.backup.as_deref().map(parse_store).transpose()?;
+    let Kubeadm { spec: mut external, has_retention } = match manifest {
+        Some(_) if !args.endpoints.is_empty() => refuse!("give either kubeadm or --endpoints"),
+        Some(manifest) => Kubeadm::read(manifest)?,
+        None => Kubeadm { spec: args.external_spec()?, has_retention: false },
+    };
+    external.root_password_file = args.root_password_file.as_deref().map(absolute).transpose()?;
+    external.data_dir = args.data_dir.as_deref().map(absolute).transpose()?.or(external.data_dir);
+    let mut observer = Observer::new(Endpoints::of_spec(&external)?);
+    let seen = block_on(async { anyhow::Ok(Box::pin(observer.observe()).await) })?;
+    let list = match (&seen.observed.members, seen.mistake) {
+        (ReadResult::Known(list), _) => list,
+        (_, Some(mistake)) => bail!(
+            mistake
+                .replace("a --user with the role root", "--root-password-file")
+                .replace("--user and its password", "--root-password-file")
+        ),
+        _ => bail!("no quorum answers; `quorate status` with the same options says why"),
+    };
+    external.cluster_id = list.cluster.to_string();
+    let tells_quota = seen.observed.stores.values().all(|it| it.quota_bytes.is_some());
+    let urls = seen.facts.external.members.into_values().filter_map(|it| it.url);
+    external.endpoints = urls.collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+    if external.upkeep_address.is_empty() {
+        external.upkeep_address = own_address(list, &external.endpoints)?;
+    }
+
+    let never = MaintenanceSpec {
+        compact_when_full: Some(CompactWhenFull::Never),
+        ..MaintenanceSpec::default()
+    };
+    let name = if manifest.is_some() { "kubernetes" } else { "etcd" };
+    let notes = describe_notes(&external, backup.as_ref(), tells_quota);
+    let mut cluster = EtcdCluster {
+        api_version: API_VERSION.into(),
+        kind: KIND.into(),
+        metadata: Metadata { name: name.into(), namespace: None },
+        spec: ClusterSpec {
+            external: Some(Box::new(external)),
+            backup: backup.map(|store| BackupSpec { store, ..BackupSpec::default() }),
+            maintenance: has_retention.then_some(never),
+            ..ClusterSpec::default()
+        },
+    };
+    let key = key_args.plan(&mut cluster, path)?;
+    cluster
+        .resolve_external()
+        .map_err(|it| BadInput(format!("no valid file follows from these options: {it}")))?;
+
+    let about_key = key.as_ref().map(PlannedKey::make).transpose()?.unwrap_or_default();
+    let option = key.as_ref().map_or("", PlannedKey::install_option);
+    let copies =
+        if key.is_some() { "copies of this file and the key" } else { "a copy of this file" };
+    let next = format!(
+        "The cluster was not changed.{notes}{about_key}\nStart the agent as root, which restarts nothing:\n  quorate install -f {file}{option}\n\
+         Then do the same on the other members' hosts, with {copies}. One agent is enough for backups and compaction, \
+         but the end of NOSPACE takes a defragmentation of each member."
+    );
+    Ok((format!("{HEADER}{}", to_yaml_text(&cluster)?), next))
+}
+
+impl CareArgs {
+    fn external_spec(&self) -> Result<ExternalSpec> {
+        let given = Some(self.endpoints.clone()).filter(|it| !it.is_empty());
+        let Some(urls) = given.or_else(crate::access::homes::unnamed::read_endpoints_variable)
+        else {
+            refuse!("--care needs --endpoints, or `quorate init kubeadm`");
+        };
+        let endpoints = Endpoints::new(self.tls.endpoint_urls(&urls)?, self.tls.load()?, None);
+        let [ca_file, cert_file, key_file] = endpoints.files();
+        let data_dir = USUAL_DATA_DIRS.into_iter().find(|it| Path::new(it).join("member").is_dir());
+        Ok(ExternalSpec {
+            endpoints: endpoints.urls,
+            data_dir: data_dir.map(str::to_owned),
+            ca_file,
+            cert_file,
+            key_file,
+            ..ExternalSpec::default()
+        })
+    }
+}
+
+fn absolute(path: &Path) -> std::io::Result<String> {
+    Ok(std::path::absolute(path)?.to_string_lossy().into_owned())
+}
+
+fn parse_store(text: &str) -> Result<StoreSpec, BadInput> {
+    let Some((scheme, place)) = text.split_once("://") else {
+        let path = absolute(text.as_ref()).map_err(|it| BadInput(format!("--backup: {it}")))?;
+        return Ok(StoreSpec { path: Some(path), ..StoreSpec::default() });
+    };
+    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    let prefix = Some(prefix.trim_matches('/').to_owned()).filter(|it| !it.is_empty());
+    let bucket = Some(BucketSpec { bucket: bucket.to_owned(), prefix, ..BucketSpec::default() });
+    Ok(match scheme {
+        "s3" => StoreSpec { s3: bucket, ..StoreSpec::default() },
+        "gs" => StoreSpec { gcs: bucket, ..StoreSpec::default() },
+        "az" => StoreSpec { azure: bucket, ..StoreSpec::default() },
+        _ => refuse!("--backup: write s3://BUCKET/FOLDER, gs://…, az://…, or a directory"),
+    })
+}
+
+/// The address of this host's member, or else the one from which this host reaches the members.
+fn own_address(list: &MemberList, endpoints: &[String]) -> Result<String> {
+    let hosts = list.members.iter().filter_map(|it| host_of(it.peer_urls.first()?));
+    if let Some(host) = hosts.filter(|it| is_local(it)).min() {
+        return Ok(host.trim_matches(['[', ']']).to_owned());
+    }
+    let authority = endpoints.first().and_then(|it| it.split_once("://")).map_or("", |it| it.1);
+    // Connecting a socket for UDP sends nothing, and has the kernel choose the source address.
+    let source = ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|any| {
+        let socket = UdpSocket::bind(any).ok()?;
+        socket.connect(authority).and_then(|()| socket.local_addr()).ok()
+    });
+    Ok(source.ok_or_else(|| anyhow!("this host has no route to {authority}"))?.ip().to_string())
+}
+
+/// What the file lacks that most people want, each as a line.
+fn describe_notes(external: &ExternalSpec, store: Option<&StoreSpec>, tells_quota: bool) -> String {
+    let notes = [
+        (
+            store.is_none(),
+            "The file has no backups; add spec.backup, or run this again with --backup.",
+        ),
+        (
+            store.is_some_and(|it| it.bucket().is_some()),
+            "Unless the host has a cloud identity, add credentialsFile to the store, and for another server its endpoint.",
+        ),
+        (
+            !tells_quota,
+            "The members do not tell their quota, so there is no upkeep until spec.external.quotaBackendBytes has it.",
+        ),
+        (
+            external.kubeadm.is_none(),
+            "Kubernetes' history is compacted before it fills the quota, whatever etcd's own retention. To keep it, add `maintenance: {compactWhenFull: Never}`.",
+        ),
+        (
+            external.data_dir.as_ref().is_none_or(|it| !Path::new(it).is_dir()),
+            "No member is defragmented until spec.external.dataDir names the data directory.",
+        ),
+        (
+            external.uses_tls() && external.agent_cert_file.is_none(),
+            "Several agents work together only with agentCertFile and agentKeyFile, such as those of the member.",
+        ),
+    ];
+    notes.iter().filter(|it| it.0).map(|it| ["\n- ", it.1].concat()).collect()
+}

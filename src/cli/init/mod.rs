@@ -1,0 +1,131 @@
+//! The command `quorate init`, which writes an example of a cluster file, the YAML file in which
+//! the user describes a cluster.
+
+mod care;
+mod key;
+mod kubeadm;
+
+use std::fs::{OpenOptions, remove_file};
+use std::io::{ErrorKind, Write};
+
+use super::prelude::*;
+use crate::access::KUBEADM_MANIFEST;
+
+/// Write a first cluster file, with comments
+///
+/// The file can be used as it is. Its comments explain further settings. An existing file is not
+/// overwritten.
+///
+/// With `kubeadm`, run this as root on a control-plane node. It reads etcd's manifest and members, writes
+/// the file of a standby on the same hosts, and prints the steps that move the cluster to it.
+///
+/// With --care, the file is for agents that leave a running etcd as it is, and give it backups and upkeep.
+/// A file with backups gets a key, which is added to the .gitignore beside it. An existing key is used.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  quorate init                    cluster.yaml, for `quorate up -f cluster.yaml`
+  quorate init hosts              the same for hosts of your own
+  quorate init kubernetes -f -    print one for `kubectl apply`
+  quorate init kubeadm            one that takes the place of kubeadm's etcd
+  quorate init kubeadm --care --backup s3://bucket/cluster
+                                  backups and upkeep for kubeadm's etcd, without a restart
+  quorate init --care --endpoints 10.0.0.1:2379 --backup /srv/backups
+                                  the same for any etcd")]
+pub(crate) struct Args {
+    /// Where the cluster will run
+    #[arg(value_name = "PLACE", value_enum, default_value_t = Platform::Local)]
+    platform: Platform,
+    /// The file to write; - prints it instead
+    #[arg(short, long, value_name = "FILE", default_value = DEFAULT_FILE)]
+    file: PathBuf,
+    /// With kubeadm: the manifest of etcd's static pod [default: /etc/kubernetes/manifests/etcd.yaml]
+    #[arg(long, value_name = "FILE")]
+    manifest: Option<PathBuf>,
+    #[command(flatten)]
+    care: care::CareArgs,
+    #[command(flatten)]
+    key: key::KeyArgs,
+}
+
+/// Where a cluster runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Platform {
+    /// On this machine
+    Local,
+    /// On hosts with known addresses
+    Hosts,
+    /// As pods, where the operator runs
+    Kubernetes,
+    /// On the control-plane nodes of kubeadm, in the place of its etcd
+    Kubeadm,
+}
+
+const DEFAULT_FILE: &str = "cluster.yaml";
+
+/// The text of the file, and what to do with it. `file` is its path, quoted for a shell.
+fn describe(args: &Args, file: &str) -> Result<(String, String)> {
+    let (example, next) = match (args.platform, &args.manifest) {
+        (Platform::Kubeadm, manifest) => {
+            let manifest = manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref());
+            return if args.care.care {
+                care::describe(&args.care, &args.key, Some(manifest), &args.file, file)
+            } else {
+                kubeadm::describe(manifest, &args.key, &args.file, file)
+            };
+        }
+        (_, Some(_)) => refuse!("--manifest needs `quorate init kubeadm`"),
+        (Platform::Kubernetes, None) if args.care.care => refuse!(
+            "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
+        ),
+        (_, None) if args.care.care => {
+            return care::describe(&args.care, &args.key, None, &args.file, file);
+        }
+        (Platform::Local, None) => {
+            (include_str!("../../../deploy/samples/init-local.yaml"), "run it:  quorate up")
+        }
+        (Platform::Hosts, None) => (
+            include_str!("../../../deploy/samples/init-hosts.yaml"),
+            "write your cluster's name and your hosts' addresses into it, run `quorate create-ca` \
+             on it,\ncopy it and the CA's file to each host, and run there:  quorate install",
+        ),
+        (Platform::Kubernetes, None) => (
+            include_str!("../../../deploy/samples/init-kubernetes.yaml"),
+            "create it:  kubectl apply",
+        ),
+    };
+    args.key.refuse_if_given()?;
+
+    // The comments of the example contain commands with the default file name.
+    Ok((example.replace(DEFAULT_FILE, file), format!("{next} -f {file}")))
+}
+
+pub(crate) fn run(args: Args) -> Result<()> {
+    let (path, has_steps) = (&args.file, args.platform == Platform::Kubeadm || args.care.care);
+    if path == Path::new("-") {
+        let (text, next) = describe(&args, DEFAULT_FILE)?;
+        print!("{text}");
+        if has_steps {
+            eprintln!("{next}");
+        }
+        return Ok(());
+    }
+    let name = path.display().to_string();
+    // This comes first, so that no key is made for a file that is then refused.
+    let exists =
+        || BadInput(format!("{name} exists and is left as it is; name another file with -f"));
+    ensure!(path.symlink_metadata().is_err(), exists());
+
+    let (text, next) = describe(&args, &shell_quote(path))?;
+    let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => bail!(exists()),
+        opened => opened.with_context(|| format!("cannot write {name}"))?,
+    };
+    if let Err(error) = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()) {
+        // An incomplete file is removed, because otherwise the user could not run `init` again: it
+        // does not overwrite an existing file.
+        let _ = remove_file(path);
+        return Err(error).with_context(|| format!("cannot write {name}"));
+    }
+    println!("wrote {name}{} {next}", if has_steps { "." } else { ";" });
+    Ok(())
+}

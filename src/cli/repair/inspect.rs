@@ -1,0 +1,299 @@
+//! The command `quorate inspect`, which reads the data of nodes from disk and shows to which member
+//! it belongs and whether it is damaged. It changes nothing.
+
+use quorate_cluster::{
+    ClusterId, Disk, Exit, FoundingId, Incarnation, LogDefect, MemberId, NodeName,
+};
+use quorate_node::home::{NodeHome, Stamp};
+use quorate_node::wal::WalReport;
+use serde::Serialize;
+
+use crate::cli::args::cluster::ClusterArg;
+use crate::cli::prelude::*;
+
+/// Read the data on disk: whose it is, its last log index, damage
+///
+/// Needs no running node. Reads the whole log of each node and checks every record. Nothing is
+/// changed. PATH is the home of a cluster, the home of one node, or a data directory.
+#[derive(clap::Args)]
+#[command(after_help = "Exit codes: 0 all data can be started from · 3 some cannot · 1 failed · \
+2 bad input
+
+Examples:
+  quorate inspect                            the only home below ./.quorate
+  quorate inspect .quorate/local/local-0     one node
+  quorate inspect /var/lib/etcd/etcd1 -o json")]
+pub(crate) struct Args {
+    /// What to read [default: the cluster's home]
+    #[arg(value_name = "PATH")]
+    path: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterArg,
+    #[command(flatten)]
+    output: OutputArg,
+}
+
+/// What was found in the home of one node, as JSON. A home is the directory that contains the
+/// node's data, and the stamp, a file that says to which member the data belongs.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeView {
+    node: NodeName,
+    home: String,
+    running: bool,
+    /// The state of the data in one word.
+    data: &'static str,
+    /// The state of the data in one sentence.
+    summary: String,
+    stamp: Option<StampView>,
+    log: Option<LogView>,
+    /// The size of the data.
+    bytes: u64,
+    /// The names of the data directories of former members, which are kept in the home.
+    asides: Vec<String>,
+    last_exit: Option<Exit>,
+}
+
+/// The stamp of a node, as JSON: to which cluster and member the data belongs.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StampView {
+    cluster: ClusterId,
+    member: MemberId,
+    /// A random number that distinguishes the data from older data of the same member.
+    incarnation: Incarnation,
+    /// The random ID that the cluster got when it was created.
+    founding: Option<FoundingId>,
+}
+
+/// The write-ahead log of a node, as JSON.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct LogView {
+    cluster: Option<ClusterId>,
+    member: Option<MemberId>,
+    segments: usize,
+    records: u64,
+    bytes: u64,
+    first_index: Option<u64>,
+    last_index: u64,
+    commit_index: u64,
+    snapshot_index: u64,
+    term: u64,
+    /// An incomplete last record, which a crash leaves. The member can start from such a log.
+    torn_tail: Option<LogDefect>,
+    /// Where the log is damaged, if it is. The member cannot start from such a log.
+    damage: Option<LogDefect>,
+}
+
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    let nodes = node_homes(&args.cluster, Intent::Read, args.path.as_deref())?;
+    let views = nodes.iter().map(|(n, h)| inspect_node(n, h)).collect::<Result<Vec<_>>>()?;
+    let paragraphs: Vec<_> = views.iter().map(describe_node).collect();
+    args.output.print(&views, || paragraphs.join(&String::new()))?;
+    let can_start = |v: &NodeView| {
+        matches!(v.data, "holds" | "empty") && v.log.as_ref().is_none_or(|l| l.damage.is_none())
+    };
+    Ok(ExitCode::from(if views.iter().all(can_start) { 0 } else { EXIT_DEGRADED }))
+}
+
+fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
+    let report = home.check_log()?;
+    // The stamp is in the home, and a copy of it is in the data directory. If a user has moved only
+    // the data directory here, only the copy is left. A node that a user starts by hand accepts the
+    // copy, so its data is shown as usable. A node that `quorate up` starts does not accept it. The
+    // latter has a `config.env`.
+    let is_managed = home.config_env_path().exists();
+    let unverified = home.unverified_data().ok().flatten().filter(|_| !is_managed);
+    let restorable_stamp =
+        unverified.and_then(|it| it.stamp_copy).filter(|_| !home.is_inside_data());
+    let disk = match &restorable_stamp {
+        Some(copy) => Disk::Holds(copy.stamp.data_owner()),
+        None => home.disk(),
+    };
+    // An error is ignored, because `home.disk()` has already reported a stamp that cannot be read.
+    let stamp = home.read_stamp().ok().flatten();
+    Ok(NodeView {
+        node: node.clone(),
+        home: home.dir().display().to_string(),
+        running: home.is_locked()?,
+        data: disk.word(),
+        summary: disk_summary(&disk, stamp.as_ref(), report.as_ref()),
+        stamp: stamp.or(restorable_stamp.map(|it| it.stamp)).map(|it| {
+            let Stamp { cluster, member, incarnation, founding, .. } = it;
+            StampView { cluster, member, incarnation, founding }
+        }),
+        log: report.map(LogView::from),
+        bytes: home.data_bytes()?,
+        asides: home.set_asides()?.into_iter().map(|a| a.name).collect(),
+        last_exit: home.read_state()?.and_then(|state| state.exit),
+    })
+}
+
+/// What was found on the disk of a node, as one sentence.
+fn disk_summary(disk: &Disk, stamp: Option<&Stamp>, report: Option<&WalReport>) -> String {
+    if let Some(defect) = report.and_then(|r| r.damage.as_ref()) {
+        return format!("damaged: {defect}; what follows cannot be read");
+    }
+    match disk {
+        Disk::Unknown(why) | Disk::Foreign(why) => why.clone(),
+        Disk::Empty => match stamp {
+            Some(stamp) => format!("no data, though member {} ran here: it is lost", stamp.member),
+            None => "no data; no member ever ran here".to_owned(),
+        },
+        Disk::Holds(own) => format!("data of member {} of cluster {}", own.member, own.cluster),
+        Disk::Stale { log } => {
+            let theirs = format!("the log is that of member {} of {}", log.member, log.cluster);
+            match stamp {
+                Some(s) if s.member == log.member => {
+                    format!("{theirs}, but of another incarnation than the home's stamp")
+                }
+                Some(s) => format!("{theirs}, the home's stamp is that of member {}", s.member),
+                None => format!("{theirs}, and the home has no stamp"),
+            }
+        }
+        Disk::Damaged { stamp } => {
+            format!("the log of member {} does not say whose it is: damaged", stamp.member)
+        }
+    }
+}
+
+fn describe_node(view: &NodeView) -> Vec<String> {
+    let running = if view.running { " (running: read while it is written)" } else { "" };
+    let mut lines = vec![format!("{}  {}{running}", view.node, view.summary)];
+    let mut add = |key: &str, value: String| lines.push(format!("  {key:<12}{value}"));
+    add("home", view.home.clone());
+    add("data", format!("{}, {}", view.data, human_bytes(view.bytes)));
+    if let Some(StampView { cluster, member, incarnation, founding }) = view.stamp {
+        let (owner, founding) = (format!("member {member}, cluster {cluster}"), or_dash(founding));
+        add("stamp", format!("{owner}, incarnation {incarnation}, bootstrap {founding}"));
+    }
+    if let Some(log @ LogView { last_index, commit_index, snapshot_index, term, .. }) = &view.log {
+        let member = log.member.map_or("?".to_owned(), |id| id.to_string());
+        add("log", format!("member {member}, {} records in {} files", log.records, log.segments));
+        let entries = format!("last {last_index}, committed {commit_index}");
+        add("indexes", format!("{entries}, snapshot {snapshot_index}, term {term}"));
+        let defects = [("cut short", &log.torn_tail), ("damage", &log.damage)];
+        for (key, defect) in defects.iter().filter_map(|(key, it)| Some((key, it.as_ref()?))) {
+            add(key, defect.to_string());
+        }
+    }
+    view.asides.iter().for_each(|name| add("set aside", name.clone()));
+    if let Some(exit) = &view.last_exit {
+        add("last end", format!("{}: {}", exit.kind, exit.detail));
+    }
+    lines
+}
+
+impl From<WalReport> for LogView {
+    fn from(it: WalReport) -> Self {
+        // JSON takes no path that is not UTF-8.
+        let defect = |it: LogDefect| LogDefect { file: it.file.display().to_string().into(), ..it };
+        LogView {
+            cluster: it.ids.map(|ids| ids.cluster),
+            member: it.ids.map(|ids| ids.member),
+            segments: it.segments,
+            records: it.records,
+            bytes: it.bytes,
+            first_index: it.first_index,
+            last_index: it.last_index,
+            commit_index: it.commit,
+            snapshot_index: it.snapshot,
+            term: it.term,
+            torn_tail: it.torn_tail.map(defect),
+            damage: it.damage.map(defect),
+        }
+    }
+}
+
+/// The names and the homes of the nodes that the user selected.
+///
+/// `path` selects one node, by its name, by its home or by its data directory; or it is the home of
+/// a cluster and selects all nodes in it. Without `path`, all nodes of `cluster` are selected.
+pub(in crate::cli) fn node_homes(
+    cluster: &ClusterArg,
+    intent: Intent,
+    path: Option<&Path>,
+) -> Result<Vec<(NodeName, NodeHome)>> {
+    let Some(path) = path else {
+        return Ok(nodes_in(cluster.to_home().find_cluster(intent)?.0.dir()));
+    };
+    let is_name = path.components().count() == 1 && !path.is_absolute() && path != Path::new(".");
+    // A single word is the name of a node, unless there is a directory with that name. If the user
+    // also named a cluster, it is always the name of a node.
+    if is_name && (cluster.is_given() || !path.is_dir()) {
+        let nodes = nodes_in(cluster.to_home().find_cluster(intent)?.0.dir());
+        let names: Vec<_> = nodes.iter().map(|(n, _)| n.to_string()).collect();
+        let selected = nodes.into_iter().find(|(n, _)| Path::new(&n.0) == path);
+        return selected.map(|it| vec![it]).ok_or_else(|| {
+            let (name, known) = (path.display(), names.join(", "));
+            let known = if known.is_empty() { "none" } else { &known };
+            BadInput(format!("{name}: no such node here; there is {known}")).into()
+        });
+    }
+    let path = std::path::absolute(path)?;
+    if cluster.is_given() {
+        check_is_of_cluster(&path, cluster.to_home().find_cluster(intent)?.0.dir())?;
+    }
+    if path.join("cluster.json").exists() {
+        return Ok(nodes_in(&path));
+    }
+    let is_data_dir = path.join("member").is_dir()
+        || path.join("log").is_dir()
+        || path.join("quorate-stamp.json").exists();
+    let home = if is_data_dir || is_node_home(&path.join(".quorate")) {
+        NodeHome::of_data_dir(&path)
+    } else if is_node_home(&path) {
+        node_home(&path)
+    } else {
+        refuse!("{}: neither a cluster's home, nor a node's, nor a data directory", path.display());
+    };
+    let named = if home.is_inside_data() { home.data_dir() } else { home.dir().to_owned() };
+    Ok(vec![(node_name_from_path(&named), home)])
+}
+
+/// Refuses a path that is neither in this cluster's home, nor the data of one of its nodes.
+fn check_is_of_cluster(path: &Path, cluster_home: &Path) -> Result<()> {
+    let found = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let data_dirs = nodes_in(cluster_home).into_iter().map(|(_, home)| home.data_dir());
+    let mut own_dirs =
+        data_dirs.chain([cluster_home.to_owned()]).flat_map(|dir| dir.canonicalize());
+    if own_dirs.any(|dir| found.starts_with(dir)) {
+        return Ok(());
+    }
+    refuse!(
+        "{} does not belong to the cluster in {}; give only the path, or a node's name in its place",
+        path.display(),
+        cluster_home.display()
+    )
+}
+
+/// All nodes that have their homes in the home of this cluster, sorted by name.
+fn nodes_in(cluster_home: &Path) -> Vec<(NodeName, NodeHome)> {
+    let entries = std::fs::read_dir(cluster_home).into_iter().flatten().flatten();
+    let paths = entries.map(|it| it.path()).filter(|it| is_node_home(it));
+    let mut nodes: Vec<_> = paths.map(|it| (node_name_from_path(&it), NodeHome::new(it))).collect();
+    nodes.sort_by(|a, b| a.0.cmp(&b.0));
+    nodes
+}
+
+/// Whether this directory is the home of a node, which contains at least one of these files.
+fn is_node_home(path: &Path) -> bool {
+    ["member.json", "state.json", "lock", "aside"].iter().any(|name| path.join(name).exists())
+}
+
+/// The home of a node, with the right data directory. The home of a node that runs without `quorate
+/// up` is called `DATA_DIR.quorate` and lies beside the data directory. All others contain their
+/// data, in the subdirectory `data`.
+fn node_home(path: &Path) -> NodeHome {
+    let data = path.to_str().and_then(|text| text.strip_suffix(".quorate"));
+    match data.map(Path::new).filter(|data| data.is_dir()) {
+        Some(data) => NodeHome::new(path).with_data(data),
+        None => NodeHome::new(path),
+    }
+}
+
+/// The name of the node that has this home or data directory: the last part of the path.
+fn node_name_from_path(path: &Path) -> NodeName {
+    NodeName(path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned())
+}

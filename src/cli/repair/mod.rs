@@ -1,0 +1,6 @@
+//! The commands with which a person looks into damage, and repairs it.
+
+pub(super) mod aside;
+pub(super) mod inspect;
+pub(super) mod recover;
+pub(super) mod replace;

@@ -1,0 +1,158 @@
+//! The options with which a person chooses the data for a recovery, and what is shown before that.
+
+use quorate_backup::{Point, format_time};
+use quorate_cluster::NodeName;
+use quorate_cluster::spec::RestorePointSpec;
+use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
+
+use crate::access::recovery::Wish;
+use crate::cli::prelude::*;
+
+#[derive(clap::Args)]
+#[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
+#[command(mut_arg("output", |it| it.help("The output format of what is left")))]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
+pub(in crate::cli) struct ChoiceArgs {
+    /// Recover from the data of this node
+    #[arg(long, value_name = "NODE", group = "source")]
+    from: Option<String>,
+    /// Recover from the backups of spec.backup
+    #[arg(long, group = "source")]
+    from_backup: bool,
+    /// The state in the backups: a revision, a time such as 2026-03-01T14:30:00Z, or "90m ago"
+    /// [default: latest]
+    #[arg(long, value_name = "WHEN", conflicts_with = "from", requires = "source")]
+    at: Option<Point>,
+    /// The timeline of the backups [default: the one that was written last, or at that time]
+    #[arg(long, value_name = "N", conflicts_with = "from", requires = "source")]
+    timeline: Option<u32>,
+    /// The nodes that do not answer or have newer data. You confirm that they are off, and give up
+    /// their data
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "source")]
+    lost: Vec<String>,
+    /// If the store of the --from node is damaged: keep what is intact, and list the keys that are
+    /// affected. Keys whose current value is not known are LOST
+    #[arg(long, requires = "from", conflicts_with = "from_backup")]
+    salvage: bool,
+    /// Recover although the cluster is a standby. You confirm that the source is gone
+    #[arg(long, requires = "source")]
+    end_standby: bool,
+    /// Recover although the cluster was fenced or handed over. You confirm that its successor is gone
+    #[arg(long, requires = "source")]
+    successor_lost: bool,
+    /// Act without asking for confirmation
+    #[arg(short, long)]
+    pub(in crate::cli) yes: bool,
+    #[command(flatten)]
+    pub(in crate::cli) output: OutputArg,
+    // The plugin lacks these two flags, which are for hosts.
+    #[arg(skip)]
+    pub(in crate::cli) join: Option<String>,
+    #[arg(skip)]
+    pub(in crate::cli) keep_revision: bool,
+}
+
+impl ChoiceArgs {
+    pub(in crate::cli) fn to_wish(&self) -> Wish {
+        let mut at = RestorePointSpec::default();
+        match self.at {
+            Some(Point::Time(time)) => at.time = Some(format_time(time)),
+            Some(Point::Revision(revision)) => at.revision = Some(revision.unsigned_abs()),
+            Some(Point::Latest) | None => {}
+        }
+        let backup =
+            self.from_backup.then_some(RecoverySource::Backup { at, timeline: self.timeline });
+        Wish {
+            source: self.from.as_deref().map(|it| RecoverySource::Node(it.into())).or(backup),
+            lost: self.lost.iter().map(|it| NodeName::from(it.trim())).collect(),
+            salvage: self.salvage,
+            ends_standby: self.end_standby,
+            is_successor_lost: self.successor_lost,
+            join: self.join.as_deref().map(NodeName::from),
+            keeps_revision: self.keep_revision,
+        }
+    }
+}
+
+/// The writes that a choice loses, in words that follow "Writes".
+pub(in crate::cli) fn describe_loss(choice: &RecoveryChoice) -> String {
+    match &choice.source {
+        RecoverySource::Node(node) if choice.salvage => {
+            format!("that never reached {node}, or are damaged there,")
+        }
+        RecoverySource::Node(node) => format!("that never reached {node}"),
+        RecoverySource::Backup { at, .. } => match (&at.time, at.revision) {
+            (Some(time), _) => format!("after {time}"),
+            (None, Some(revision)) => format!("after revision {revision}"),
+            (None, None) => "that the backups lack".to_owned(),
+        },
+    }
+}
+
+/// What each node has, with a gap after it. Without nodes, there are no lines.
+pub(in crate::cli) fn node_table(nodes: &[NodeRemains]) -> Vec<String> {
+    let rows = nodes.iter().map(|it| {
+        let address = it.host.as_ref().map_or("", |it| &it.address);
+        let is_log_intact = it.store_damaged && it.log_end.is_some();
+        [
+            it.node.to_string(),
+            format!("{address}{}", if it.is_on_this_host() { " (this host)" } else { "" }),
+            or_dash(it.log_end.map(|it| it.term)),
+            or_dash(it.log_end.map(|it| it.index)),
+            if is_log_intact { "log intact, store damaged" } else { &it.data }.to_owned(),
+        ]
+    });
+    let host = if nodes.iter().any(|it| it.host.is_some()) { "HOST" } else { "" };
+    let lines = table(["NODE", host, "LAST TERM", "LAST INDEX", "DATA"], rows);
+    if nodes.is_empty() { Vec::new() } else { [lines, vec![String::new()]].concat() }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, FromArgMatches};
+    use quorate_cluster::backup::BackupStatus;
+    use quorate_cluster::spec::ClusterSpec;
+    use quorate_cluster::{ClusterId, FoundingId, LogEnd};
+    use quorate_plan::recovery::LostCluster;
+
+    use super::*;
+    use crate::access::recovery::describe_ways;
+
+    #[test]
+    fn each_suggested_command_is_accepted() {
+        let node = |name: &str, log_end: Option<LogEnd>| NodeRemains {
+            log_end,
+            unknown: log_end.is_none(),
+            location: Some(name.to_owned()),
+            ..NodeRemains::only_in_pod(name.into())
+        };
+        let nodes = [node("a", Some(LogEnd { term: 2, index: 90 })), node("b", None)];
+        let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();
+        let from_backup = "--from-backup --lost b";
+        for (backup_index, expected) in [
+            (Some(90), &["--from a --lost b", from_backup][..]),
+            (Some(91), &[from_backup]),
+            (None, &["--from a --lost b,backup", from_backup]),
+        ] {
+            let (backup, engine) = (BackupStatus::default(), ClusterSpec::default().engine());
+            let ways = describe_ways(&nodes, Some(&backup), backup_index, engine, "run", "list");
+            let options: Vec<_> = ways.lines().filter_map(|it| it.strip_prefix("  run ")).collect();
+            assert_eq!(options, expected);
+            for options in options {
+                let parser =
+                    ChoiceArgs::augment_args(clap::Command::new("run").no_binary_name(true));
+                let matches = parser.try_get_matches_from(options.split(' ')).unwrap();
+                let wish = ChoiceArgs::from_arg_matches(&matches).unwrap().to_wish();
+                let cluster = LostCluster {
+                    id: ClusterId(7),
+                    nodes: &nodes,
+                    timeline: None,
+                    backup_index,
+                    earlier_recoveries: 0,
+                };
+                let choice = wish.to_choice(FoundingId(1)).unwrap();
+                assert_eq!(choice.check(&spec, cluster).err(), None, "{options}");
+            }
+        }
+    }
+}

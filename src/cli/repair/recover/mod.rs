@@ -1,0 +1,90 @@
+//! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has a
+//! new cluster made of it.
+
+mod choice;
+
+pub(in crate::cli) use self::choice::ChoiceArgs;
+use self::choice::{describe_loss, node_table};
+use crate::access::HomeSelector;
+use crate::access::recovery::{Answer, Confirmation, Survey};
+use crate::cli::prelude::*;
+use crate::cli::terminal::ask::{confirm, confirm_by_name};
+
+/// Make a new cluster of what is left after a lost quorum
+///
+/// For when most members will not come back with their data. Without options, this only shows what
+/// each node and the backups have, and the commands that would recover the cluster.
+///
+/// With --from or --from-backup, that data becomes a cluster of one member with a new cluster ID,
+/// and the other nodes join it as new members. Later writes are gone. The former data is set aside,
+/// so the disk needs room for copies. `quorate up` does the work, and has to run.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate recover                                   look, and change nothing\n  \
+    quorate recover --from etcd1 --lost etcd2,etcd3   of several hosts, on that of etcd1\n  \
+    quorate recover --from etcd1 --salvage            if its store is damaged\n  \
+    quorate recover --from-backup --at \"10m ago\"\n  \
+    quorate recover --join etcd1                      on a host that returns with newer data\n\n\
+    Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · \
+    4 only looked, and no quorum answers")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    choice: ChoiceArgs,
+    /// On one of several hosts: set its data aside, even if it is newer, and join the recovered
+    /// cluster of this node
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["source", "output", "salvage"])]
+    join: Option<String>,
+    /// On one of several hosts: copy the node's files, and do not raise the revision. This needs less
+    /// room and no etcdutl, and keeps alarms and keys of the v2 API. Restart all clients afterwards
+    #[arg(long, requires = "from", conflicts_with_all = ["from_backup", "join", "salvage"])]
+    keep_revision: bool,
+    /// The cluster's home [default: the one of the current directory, or of this host's agent]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
+}
+
+pub(crate) fn run(Args { mut choice, join, keep_revision, home }: Args) -> Result<ExitCode> {
+    (choice.join, choice.keep_revision) = (join, keep_revision);
+    choice.run_on(HomeSelector { dir: home, file: None })
+}
+
+impl ClusterCommand for ChoiceArgs {
+    fn intent(&self) -> Intent {
+        if self.to_wish().source.is_some() { Intent::Change } else { Intent::Read }
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        let proposal = match cluster.survey(&self.to_wish()).await? {
+            Answer::Proposal(proposal) => proposal,
+            Answer::Survey(Survey { nodes, advice, document, has_quorum }) => {
+                self.output.print(&document, || [node_table(&nodes), vec![advice]].concat())?;
+                return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
+            }
+        };
+        print_lines(node_table(&proposal.nodes).into_iter().chain(proposal.loss));
+        ask(cluster, proposal.confirmation, self.yes)?;
+        Box::pin(proposal.recovery.carry_out()).await?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> Result<()> {
+    let (name, whereabouts) = (cluster.name().unwrap_or_default(), cluster.whereabouts());
+    let question = match confirmation {
+        Confirmation::Name(choice) => {
+            let loss = describe_loss(&choice);
+            println!(
+                "This ends the cluster {name}{whereabouts} and bootstraps a new one. Writes {loss} are LOST."
+            );
+            return confirm_by_name(yes, name, &whereabouts);
+        }
+        Confirmation::DataOf(node) => {
+            format!("End {name}, and make a new cluster of the data of {node}?")
+        }
+        Confirmation::Join(node) => format!(
+            "Stop this host's node of {name} and set its data aside? Writes that the cluster of {node} lacks \
+             will not be served again."
+        ),
+    };
+    confirm(yes, &question)
+}

@@ -1,0 +1,161 @@
+//! Lays out what commands print of a cluster: its members, its problems, and tables for the terminal.
+
+use std::io::{IsTerminal, stdin, stdout};
+
+use crossterm::style::{Color, Stylize};
+use crossterm::terminal;
+use quorate_cluster::Role;
+use quorate_cluster::auth::AuthStatus;
+use quorate_cluster::backup::BackupStatus;
+use quorate_plan::MemberCounts;
+use quorate_plan::report::ProblemView;
+
+use crate::access::MemberView;
+use crate::cli::prelude::*;
+
+/// The lines of a table with one row for each member. The first line is the header, and a star
+/// marks the leader.
+pub(crate) fn member_table(members: &[MemberView]) -> Vec<String> {
+    let rows = members.iter().map(|it| {
+        [
+            format!("{} {}", if it.leader { "*" } else { " " }, it.node),
+            or_dash(it.member),
+            or_dash(it.role.map(role_word)),
+            it.health.to_owned(),
+            or_dash(it.revision),
+            or_dash(it.bytes_in_use.map(human_bytes)),
+            it.note.clone(),
+        ]
+    });
+    table(["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "NOW"], rows)
+}
+
+/// A line whose text begins in the same column as that of all other labels.
+pub(crate) fn labelled(label: &str, text: &str) -> String {
+    format!("{:11} {text}", format!("{label}:"))
+}
+
+/// The word before a problem, and its text. A consequence begins with its title, because the first
+/// line of the status names only its cause.
+pub(in crate::cli) fn label_and_cause(problem: &ProblemView) -> (&'static str, String) {
+    match problem.caused_by {
+        Some(_) => ("effect", format!("{}: {}", problem.title, problem.cause)),
+        None => (problem.severity.word(), problem.cause.clone()),
+    }
+}
+
+/// The lines of a problem: its cause, its remedies and its runbook. Each command has a line of its
+/// own, so that it can be copied.
+pub(crate) fn problem_lines(problem: &ProblemView) -> Vec<String> {
+    let (label, cause) = label_and_cause(problem);
+    let mut lines = vec![labelled(label, &cause)];
+    for remedy in &problem.remedies {
+        lines.push(labelled("  remedy", &remedy.text));
+        lines.extend(remedy.command.iter().map(|it| format!("{:14}{it}", "")));
+    }
+    lines.push(labelled("  runbook", &format!("{} ({})", problem.runbook, problem.reason)));
+    lines
+}
+
+/// Wraps words into lines of at most `width` characters. The first line begins with `first`, and
+/// the others are indented by its length. A word that is longer than a line gets a line of its own.
+/// The items of `words` are never divided, even if they contain spaces.
+pub(crate) fn wrap_words<'a>(
+    first: &str,
+    words: impl Iterator<Item = &'a str>,
+    width: usize,
+) -> Vec<String> {
+    let blank = " ".repeat(first.chars().count());
+    let mut lines = Vec::<String>::new();
+    for word in words {
+        match lines.last_mut() {
+            None => lines.push(format!("{first}{word}")),
+            Some(it) if it.chars().count() + word.chars().count() < width => it.extend([" ", word]),
+            Some(_) => lines.push(format!("{blank}{word}")),
+        }
+    }
+    lines
+}
+
+/// The width and the height of the terminal. Some report 0, because they do not know their size.
+pub(crate) fn screen_size() -> (usize, u16) {
+    let (width, height) = terminal::size().unwrap_or_default();
+    (if width == 0 { 80 } else { width.into() }, if height == 0 { 24 } else { height })
+}
+
+/// `None` if standard output goes to a file or a pipe.
+pub(crate) fn terminal_width() -> Option<usize> {
+    stdout().is_terminal().then(|| screen_size().0)
+}
+
+/// Whether standard input is a terminal of which this process is in the foreground. In the background,
+/// reading it or changing its modes would stop the process.
+pub(crate) fn has_keyboard() -> bool {
+    rustix::termios::tcgetpgrp(stdin()).is_ok_and(|it| it == rustix::process::getpgrp())
+}
+
+/// Colours the column HEALTH of a [`member_table`], if standard output is a terminal that supports colours,
+/// and the user has not set `NO_COLOR` (<https://no-color.org>).
+pub(crate) fn with_colours(table: Vec<String>) -> Vec<String> {
+    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty())
+        || std::env::var_os("TERM").is_some_and(|it| it == "dumb");
+    match table.first().and_then(|it| it.find("HEALTH")) {
+        Some(start) if stdout().is_terminal() && !is_refused => {
+            table.iter().map(|it| colour_health(it, start)).collect()
+        }
+        _ => table,
+    }
+}
+
+fn colour_health(line: &str, start: usize) -> String {
+    let Some((before, rest)) = line.split_at_checked(start) else { return line.to_owned() };
+    let (word, rest) = rest.split_at(rest.find(' ').unwrap_or(rest.len()));
+    let colour = match word {
+        "healthy" => Color::DarkGreen,
+        "starting" | "preparing" => Color::DarkYellow,
+        "silent" | "stalled" | "stopped" | "unknown" => Color::DarkRed,
+        _ => return line.to_owned(),
+    };
+    format!("{before}{}{rest}", word.with(colour).bold())
+}
+
+pub(in crate::cli) fn role_word(role: Role) -> &'static str {
+    match role {
+        Role::Voter => "voter",
+        Role::Learner => "learner",
+    }
+}
+
+/// The line that `quorate up` prints when the cluster has reached its desired state.
+pub(crate) fn ready_sentence(counts: MemberCounts, members: &[MemberView]) -> String {
+    let leader = members.iter().find(|m| m.leader).map_or("none", |m| m.node.as_str());
+    format!(
+        "ready: {} of {} voters healthy, quorum {}, leader {leader}",
+        counts.healthy, counts.voters, counts.quorum
+    )
+}
+
+/// The state of a cluster's users and backups, as lines with their labels.
+pub(in crate::cli) fn security_lines(
+    auth: Option<&AuthStatus>,
+    backup: Option<&BackupStatus>,
+) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if let Some(AuthStatus { enabled, phase, users, roles, problem, .. }) = auth {
+        let switch = if *enabled { "enabled" } else { "disabled" };
+        let problem = problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+        let (users, roles) = (users.len(), roles.len());
+        let text = format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}");
+        lines.push(("auth", text));
+    }
+    if let Some(it) = backup {
+        lines.push(("backup", it.describe()));
+        let events = [&it.last_full, &it.last_drill, &it.last_gap];
+        for (label, event) in ["last full", "last drill", "last gap"].into_iter().zip(events) {
+            lines.extend(
+                event.iter().map(|it| (label, format!("{:.19}Z, {}", it.time, it.summary))),
+            );
+        }
+    }
+    lines
+}

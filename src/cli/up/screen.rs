@@ -1,0 +1,302 @@
+//! The output of `quorate up`. It prints a line for each event, such as a step that was taken or a
+//! node that has ended.
+//!
+//! On a terminal, there is also a table of the members. It stays below these lines and is updated
+//! in place. If the output goes to a file or a pipe, there is no table.
+
+use std::collections::BTreeMap;
+use std::io::{Write, stdout};
+
+use crossterm::cursor::MoveToPreviousLine;
+use crossterm::terminal::{Clear, ClearType};
+use quorate_agent::home::ClusterHome;
+use quorate_agent::home::tls_files::etcdctl_variables;
+use quorate_agent::run::Event;
+use quorate_cluster::spec::{AuthSpec, ClusterSpec};
+use quorate_cluster::tls::TlsMode;
+use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted, with_causes};
+use quorate_io::clock::Clock;
+use quorate_io::tls::managed::BundleName;
+use quorate_plan::Step;
+use quorate_plan::report::{Platform, ProblemView, Report, ServiceStatus, client_endpoints};
+use quorate_reconcile::{Outcome, Turn};
+
+use crate::access::{MemberView, member_views};
+use crate::cli::certificates::cert;
+use crate::cli::next_command::command_for_home;
+use crate::cli::prelude::*;
+use crate::cli::terminal::view;
+
+/// Prints events, and draws the table of the members.
+#[derive(Debug, Default)]
+pub(super) struct Screen {
+    home: PathBuf,
+    /// The number of lines of the table that is on the terminal now.
+    drawn_lines: u16,
+    /// The lines of the present table.
+    table: Vec<String>,
+    /// The client URLs for etcdctl, separated by commas.
+    endpoints: String,
+    /// etcdctl's variables for its certificates, with a space before them; empty without TLS.
+    tls_variables: String,
+    /// What was last printed about TLS, the users, the backups and the store, by its label.
+    last_states: BTreeMap<&'static str, String>,
+    /// The text of the last step or failure. It is not printed again if the next turn has the same.
+    last_event: String,
+    /// Whether the user was told that the cluster is in its desired state. Reset when it is not any
+    /// more.
+    is_ready_announced: bool,
+    /// How each node last ended. The user is told again only if a node ends for another reason.
+    reported_exits: BTreeMap<NodeName, (ExitKind, String)>,
+}
+
+impl Screen {
+    pub(super) fn new(home: &ClusterHome) -> Self {
+        Screen { home: home.dir().to_owned(), ..Screen::default() }
+    }
+
+    /// Prints what the user does not know yet of an event.
+    pub(super) fn show(&mut self, event: Event<'_>) {
+        match event {
+            Event::Finding(finding) => eprintln!("{finding}"),
+            Event::AwaitingMount(timeout) => {
+                let (home, seconds) = (self.home.display(), timeout.as_secs());
+                self.redraw(Some(&format!(
+                    "this host has had a home in {home}, which is missing; waiting {seconds} s for \
+                     its disk to be mounted"
+                )));
+            }
+            Event::Started(wanted) => self.show_start(wanted),
+            Event::Wanted(wanted) => self.set_wanted(wanted),
+            Event::FileRefused(why) => {
+                self.print_event(&format!("error: {why}; the last good spec stays in force"));
+            }
+            Event::MetricsNotServed(why) => self.show_state("warning", why.to_owned()),
+            Event::Progress(text) => self.print_event(text),
+            Event::Turn { turn, spec, statuses } => {
+                self.show_turn(turn, spec, &member_views(&turn.seen, statuses));
+            }
+            Event::Problem(problem) => {
+                // One line with a prefix, so that nobody takes a remedy for a step that was taken.
+                let (label, cause) = view::label_and_cause(&problem);
+                let problem = ProblemView { cause, ..problem };
+                self.print_event(&format!("{label}: {}", with_runbook(&problem)));
+            }
+            Event::AllClear => self.print_event("all clear: no problem is left"),
+            Event::Failed(error) => {
+                self.print_unless_repeated(&format!("failed: {}", with_causes(error)));
+            }
+            Event::Ending(text) => self.print_final_event(text),
+        }
+    }
+
+    /// Prints the first lines, which name the cluster and its home.
+    fn show_start(&mut self, wanted: &Wanted) {
+        self.set_wanted(wanted);
+        let (home, nodes) = (self.home.clone(), count(wanted.nodes.len(), "node"));
+        self.print_event(&format!("{}: {nodes}, home {}", wanted.name, home.display()));
+        self.print_event(&format!("live page: quorate ui --home {}", shell_quote(&home)));
+    }
+
+    /// Uses a new desired state from now on. The user is told when the cluster has reached it.
+    fn set_wanted(&mut self, wanted: &Wanted) {
+        self.endpoints = client_endpoints(wanted);
+        self.is_ready_announced = false;
+    }
+
+    /// Prints what has changed in the state of TLS, the users and the backups.
+    fn show_services(&mut self, services: &ServiceStatus, spec: &ClusterSpec) {
+        let ServiceStatus { tls, auth, backup } = services;
+        if let Some(tls) = tls {
+            let client_dir = admin_bundle_dir(spec, &ClusterHome::new(&self.home));
+            self.tls_variables = match tls.stage.client {
+                TlsMode::Disabled => String::new(),
+                _ => format!(" {}", etcdctl_variables(&client_dir)),
+            };
+            self.show_state("TLS", cert::describe_tls(tls));
+        }
+        for (label, text) in view::security_lines(auth.as_ref(), backup.as_ref()) {
+            self.show_state(label, text);
+        }
+    }
+
+    fn show_store(&mut self, report: &Report) {
+        const LABEL: &str = "store";
+        let problem = report.store_problem.as_ref();
+        let is_external = matches!(report.platform, Platform::External(_));
+        let problem = problem.map(|it| {
+            // Only the report has the remedies for the owner of external members.
+            let reported = report.problem(it.kind()).filter(|_| is_external).cloned();
+            (it, with_runbook(&reported.unwrap_or_else(|| it.problem()).render(&report.platform)))
+        });
+        match problem {
+            // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
+            Some((it, text)) if it.refuses_writes() => {
+                let export = self.export_line();
+                self.show_state(LABEL, format!("writes are refused: {text}\n{export}"));
+            }
+            Some((_, text)) => self.show_state(LABEL, text),
+            None if self.last_states.remove(LABEL).is_some() => {
+                self.print_event("store: the problem is over");
+            }
+            None => {}
+        }
+    }
+
+    /// The shell command that points etcdctl at the cluster.
+    fn export_line(&self) -> String {
+        format!("export ETCDCTL_ENDPOINTS={}{}", self.endpoints, self.tls_variables)
+    }
+
+    /// Prints a text unless it is the last one with this label.
+    fn show_state(&mut self, label: &'static str, text: String) {
+        if self.last_states.get(label) != Some(&text) {
+            self.print_event(&format!("{label}: {text}"));
+            self.last_states.insert(label, text);
+        }
+    }
+
+    /// Shows the result of a turn: prints an event for the step and updates the table.
+    fn show_turn(&mut self, turn: &Turn, spec: &ClusterSpec, members: &[MemberView]) {
+        for change in &turn.auth_changes {
+            self.print_event(&change.to_string());
+        }
+        self.show_services(&turn.report.services, spec);
+        if let Platform::External(it) = &turn.report.platform {
+            self.endpoints.clone_from(&it.endpoints);
+            format!(" {}", it.variables).trim_end().clone_into(&mut self.tls_variables);
+        }
+        let table = view::member_table(members);
+        let has_table_changed = table != self.table;
+        self.table = table;
+        self.report_exits(&turn.seen);
+        if turn.seen.members.known().is_some() {
+            self.show_store(&turn.report);
+            if let Some(moves) = &turn.report.moves {
+                self.show_state("move", moves.without_figures().to_string());
+            }
+        }
+        match (&turn.step, &turn.outcome) {
+            (Step::Done, _) => {
+                if !self.is_ready_announced && turn.report.is_ready() {
+                    self.is_ready_announced = true;
+                    self.print_event(&view::ready_sentence(turn.report.counts, members));
+                    let etcdctl = command_for_home(&self.home, "etcdctl");
+                    self.print_event(&format!("use it with: {etcdctl} -- endpoint health"));
+                    self.redraw(Some(&self.export_line()));
+                }
+                "done".clone_into(&mut self.last_event);
+            }
+            (step, Outcome::Done) => self.print_unless_repeated(&describe(step, &turn.report)),
+            (step, Outcome::NotNow(why)) => {
+                let step = describe(step, &turn.report);
+                self.print_unless_repeated(&format!("{step}: not now, {why}"));
+            }
+        }
+        // Under a flood of writes, the agent of external members compacts every few seconds.
+        if !matches!((&turn.report.platform, &turn.step), (Platform::External(_), Step::Upkeep(_)))
+        {
+            self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
+        }
+        if has_table_changed {
+            self.redraw(None);
+        }
+    }
+
+    /// Prints why a node has ended, because the user can often remove the reason, such as a full
+    /// disk. Each reason is printed once.
+    fn report_exits(&mut self, observed: &Observed) {
+        for (name, node) in &observed.nodes {
+            if matches!(node.health, Health::Answers { has_leader: true, .. }) {
+                self.reported_exits.remove(name);
+            }
+            let is_failure = |kind| !matches!(kind, ExitKind::Clean | ExitKind::Removed);
+            let Some(exit) = node.exit.as_ref().filter(|e| is_failure(e.kind)) else {
+                continue;
+            };
+            let reason = (exit.kind, exit.detail.clone());
+            if self.reported_exits.get(name) != Some(&reason) {
+                self.print_event(&format!("{name} has ended ({}): {}", exit.kind, exit.detail));
+                self.reported_exits.insert(name.clone(), reason);
+            }
+        }
+    }
+
+    /// Prints one line that begins with the time of day in UTC.
+    pub(super) fn print_event(&mut self, text: &str) {
+        let seconds = Clock.now().0 / 1000 % 86_400;
+        let [hours, minutes, seconds] = [seconds / 3600, seconds / 60 % 60, seconds % 60];
+        self.redraw(Some(&format!("{hours:02}:{minutes:02}:{seconds:02}  {text}")));
+    }
+
+    /// Prints one line that begins with the time of day, and removes the table.
+    pub(super) fn print_final_event(&mut self, text: &str) {
+        self.table.clear();
+        self.print_event(text);
+    }
+
+    fn print_unless_repeated(&mut self, text: &str) {
+        if self.last_event != text {
+            text.clone_into(&mut self.last_event);
+            self.print_event(text);
+        }
+    }
+
+    /// Erases the table, prints a line if there is one, and draws the table below it on a terminal.
+    fn redraw(&mut self, line: Option<&str>) {
+        let mut text = match std::mem::take(&mut self.drawn_lines) {
+            0 => String::new(),
+            lines => format!("{}{}", MoveToPreviousLine(lines), Clear(ClearType::FromCursorDown)),
+        };
+        text.extend(line.into_iter().flat_map(|it| [it, "\n"]));
+        if let Some(width) = view::terminal_width() {
+            let cut = self.table.iter().map(|it| it.chars().take(width - 1).collect());
+            text.extend(view::with_colours(cut.collect()).into_iter().map(|it| it + "\n"));
+            self.drawn_lines = u16::try_from(self.table.len()).unwrap_or(u16::MAX);
+        }
+        // Errors are ignored, because `up` has to manage the members also after its terminal was
+        // closed.
+        let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
+    }
+}
+
+/// A problem in one line.
+fn with_runbook(problem: &ProblemView) -> String {
+    format!("{problem} (see {})", problem.runbook)
+}
+
+/// A step in words. Of a blocked one, the report knows more than the planner.
+fn describe(step: &Step, report: &Report) -> String {
+    let Step::Blocked { why } = step else { return step.to_string() };
+    let problem = report.problem(why.kind()).cloned().unwrap_or_else(|| why.problem());
+    let problem = problem.render(&report.platform);
+    let cause = format!("{} ({})", problem.cause, problem.reason);
+    format!("blocked: {}", with_runbook(&ProblemView { cause, ..problem }))
+}
+
+/// The directory of the certificate that `quorate up` offers for etcdctl.
+fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
+    // The certificate for applications names no user, and other issuers provide none.
+    // Without `auth` in the spec, a restored cluster keeps the authentication of its backup.
+    let may_have_users = spec.auth.as_ref().map_or(spec.restore.is_some(), AuthSpec::is_enabled);
+    let needs_root = may_have_users || !spec.tls_issuer().is_own();
+    home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_certificate_of_root_is_offered_if_the_cluster_may_have_users() {
+        let home = ClusterHome::new("home");
+        for (spec, bundle) in [
+            ("{tls: {}}", BundleName::Client),
+            ("{tls: {}, auth: {}}", BundleName::Root),
+            ("{tls: {}, restore: {from: {store: {path: /backups}}}}", BundleName::Root),
+        ] {
+            let offered = admin_bundle_dir(&serde_yaml::from_str(spec).unwrap(), &home);
+            assert_eq!(offered, home.bundle_dir(&bundle), "{spec}");
+        }
+    }
+}
