@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_cluster::MemberId;
 use quorate_engine::snapshot_file::Bookkeeping;
 use quorate_fuzz::input::Input;
-use quorate_node::wal::{WalError, read_records_as_log};
+use quorate_home::wal::{WalError, read_records_as_log};
 
 fuzz_target!(|data: &[u8]| {
     let mut input = Input(data);

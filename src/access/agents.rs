@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_agent::cluster_file;
 use quorate_agent::finding::Finding;
+use quorate_home::ProcessRef;
 use quorate_io::clock::Clock;
-use quorate_node::home::ProcessRef;
 use quorate_plan::Step;
 
 use super::homes::next_command;

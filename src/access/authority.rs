@@ -5,10 +5,10 @@ use std::path::Path;
 
 use quorate_agent::cluster_file::last_spec;
 use quorate_agent::home::tls_files::{etcdctl_variables, write_bundle};
+use quorate_home::files::create_dirs;
 use quorate_io::tls::managed::{
     Authority, BundleName, Bundles, CertificateError, KEY_FILE, Purpose,
 };
-use quorate_node::home::create_dirs;
 use quorate_operator::pods::ROTATE_CA_ANNOTATION;
 use quorate_reconcile::certificates::unix_time;
 

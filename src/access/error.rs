@@ -58,7 +58,7 @@ pass_on!(
     quorate_backup::BackupError,
     quorate_cluster::spec::SpecError,
     quorate_io::tls::managed::CertificateError,
-    quorate_node::home::HomeError,
+    quorate_home::HomeError,
     std::io::Error
 );
 

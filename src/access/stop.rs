@@ -7,7 +7,7 @@ use quorate_agent::cluster_file::last_spec;
 use quorate_agent::home::{ClusterHome, ClusterHomeError, RecordFile, is_care_home, is_host_home};
 use quorate_agent::paths::real_path;
 use quorate_agent::{RunError, home_hints};
-use quorate_node::home::ServiceState;
+use quorate_home::ServiceState;
 use rustix::process::Signal;
 
 use super::homes::{self, next_command};

@@ -151,7 +151,7 @@ commands! {
 /// which the program was called.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     quorate_io::version::set_commit(env!("BUILT_FROM_COMMIT"));
-    quorate_node::home::set_member_command(as_member::command);
+    quorate_home::as_member::set_member_command(as_member::command);
     crate::access::set_progress_printer(cluster_command::print_progress);
     let code = parse_and_run(args.into_iter().collect());
     match print::flush_stdout() {

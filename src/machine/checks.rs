@@ -9,7 +9,7 @@ use quorate_agent::home::ClusterHome;
 use quorate_agent::{BadInput, RunError};
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster, SpecError};
 use quorate_cluster::{Disk, Wanted, render};
-use quorate_node::data::EngineKind;
+use quorate_home::data::EngineKind;
 use quorate_node::embedded;
 use quorate_node::upstream::EtcdBinary;
 

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use quorate_cluster::{Disk, ExitKind};
-use quorate_node::data;
+use quorate_home::aside;
+use quorate_home::data;
 use quorate_testkit::files::copy_dir;
 
 use super::support::{Cluster, Engine, eventually, log_dir, on_both_engines, quorate};
@@ -55,7 +56,7 @@ fn the_other_engine_refuses_the_data_names_the_way_and_leaves_every_byte_as_it_w
     }
     assert!(content(&data) == before, "the data was touched");
     assert_eq!(
-        (node.home.read_stamp().unwrap(), node.home.set_asides().unwrap().len()),
+        (node.home.read_stamp().unwrap(), aside::list(&node.home).unwrap().len()),
         (stamp, 0)
     );
     node.run(cluster.start(node));

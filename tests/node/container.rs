@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_cluster::{Disk, ExitKind, NodeReport};
-use quorate_node::home::NodeHome;
+use quorate_home::NodeHome;
 use quorate_testkit::files::delete_dir;
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -4,7 +4,8 @@ use std::fs::{self, OpenOptions};
 use std::path::PathBuf;
 
 use quorate_cluster::{Disk, ExitKind};
-use quorate_node::{data, wal};
+use quorate_home::aside;
+use quorate_home::{data, wal};
 use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::small_disk::{SmallDisk, fill};
 
@@ -158,9 +159,9 @@ fn the_engines_first_files_are_no_data_and_do_not_stand_in_a_new_members_way() {
     node.refuses(cluster.start(node).arg("--founding-id", "f1")).is(ExitKind::DataLost);
     node.run(cluster.start(node).arg("--founding-id", "f2"));
     node.serves();
-    assert_eq!(node.home.set_asides().unwrap().len(), 1);
+    assert_eq!(aside::list(&node.home).unwrap().len(), 1);
     let ls =
-        bare("ls").arg(node.home.set_asides().unwrap()[0].path.join("data/member/snap")).output();
+        bare("ls").arg(aside::list(&node.home).unwrap()[0].path.join("data/member/snap")).output();
     assert!(String::from_utf8_lossy(&ls.unwrap().stdout).contains("db"));
 }
 

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use quorate_cluster::ExitKind;
-use quorate_node::home::{MAX_LOG_BYTES, NodePhase, ProcessRef};
+use quorate_cluster::{ExitKind, NodePhase};
+use quorate_home::{MAX_LOG_BYTES, ProcessRef};
 use quorate_node::upstream::messages;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Member;

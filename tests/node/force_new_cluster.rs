@@ -3,6 +3,8 @@
 use std::fs;
 
 use quorate_cluster::{ClusterId, ExitKind, FoundingId};
+use quorate_home::aside;
+use quorate_node::recovery::write_draft;
 use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
@@ -86,7 +88,7 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
 
     // This is what a crash leaves after the first file of the old data has been moved.
     let lock = eventually("the lock", || node.home.try_lock().unwrap());
-    let draft = node.home.write_recovery_draft(&lock, ClusterId(7), FoundingId(1));
+    let draft = write_draft(&node.home, &lock, ClusterId(7), FoundingId(1));
     tokio::runtime::Runtime::new().unwrap().block_on(draft).unwrap();
     drop(lock);
     let data = node.home.data_dir();
@@ -105,7 +107,7 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
     node.serves();
     assert_ne!(cluster_id(node), ClusterId(7));
     assert_eq!(node.ask(&["get", "k"]), "k\nv\n");
-    assert_eq!(node.home.set_asides().unwrap().len(), 2);
+    assert_eq!(aside::list(&node.home).unwrap().len(), 2);
 }
 
 #[test]

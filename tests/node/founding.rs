@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_cluster::{ExitKind, FoundingId, founding_cluster_id};
-use quorate_node::barrier::FoundingAnswer;
-use quorate_node::home::NodePhase;
-use quorate_node::{barrier, data};
+use quorate_cluster::{ExitKind, FoundingId, NodePhase, founding_cluster_id};
+use quorate_home::data;
+use quorate_home::first_start;
+use quorate_node::start::barrier::{self, FoundingAnswer};
 use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
@@ -57,7 +57,7 @@ fn founders_have_two_addresses_files_of_others_and_settings_that_have_to_be_corr
     for node in &cluster.nodes {
         node.serves();
         assert!(node.home.data_dir().join("config").exists());
-        assert!(!node.home.has_started_without_log());
+        assert!(!first_start::has_started_without_log(&node.home));
     }
     let list = c.ask(&["member", "list"]);
     assert!(seconds.iter().all(|second| list.contains(second)), "{list}");

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::{Disk, ExitKind};
-use quorate_node::data;
+use quorate_home::data;
 use serde_json::Value;
 
 use super::support::{Cluster, Engine, Node, quorate, spoil};

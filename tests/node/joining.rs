@@ -3,6 +3,7 @@
 use std::fs;
 
 use quorate_cluster::{ExitKind, MemberId};
+use quorate_home::aside;
 use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::small_disk::{SmallDisk, fill};
 
@@ -56,7 +57,7 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     fs::remove_dir_all(c.home.dir()).unwrap();
     copy_dir(&kept, c.home.dir());
     c.refuses(start().existing().arg("--expect-member", new)).is(ExitKind::Removed);
-    assert!(c.home.set_asides().unwrap().is_empty());
+    assert!(aside::list(&c.home).unwrap().is_empty());
 
     // RIGHT: the old data goes aside under its fence, the list is rendered from the live one.
     let bogus = format!("{}={},gone=http://127.9.3.1:1", a.name, a.peer);
@@ -73,7 +74,7 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     assert_eq!((stamp.member, c.home.read_stamp_in_data_dir().unwrap()), (new, Some(stamp)));
 
     // The old data is kept, can be looked at, and can be brought back while the node is stopped.
-    let asides = c.home.set_asides().unwrap();
+    let asides = aside::list(&c.home).unwrap();
     assert_eq!(asides.iter().map(|it| it.member).collect::<Vec<_>>(), [old]);
     let dir = c.home.dir().display().to_string();
     let (code, said) = quorate(&["aside", "restore", &dir]);
@@ -87,9 +88,9 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     let (code, said) = quorate(&["aside", "restore", &dir]);
     assert_eq!(code, 0, "{said}");
     assert_eq!(c.home.read_stamp().unwrap().unwrap().member, old);
-    let now: Vec<_> = c.home.set_asides().unwrap().iter().map(|it| it.member).collect();
+    let now: Vec<_> = aside::list(&c.home).unwrap().iter().map(|it| it.member).collect();
     assert_eq!(now, [new]);
-    assert!(c.home.set_asides().unwrap()[0].at.0 > next_year);
+    assert!(aside::list(&c.home).unwrap()[0].at.0 > next_year);
     c.refuses(start()).is(ExitKind::Removed);
     let (code, said) = quorate(&["inspect", &dir, "-o", "json"]);
     let seen: serde_json::Value = serde_json::from_str(&said).unwrap();
@@ -100,7 +101,7 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     c.run(start());
     c.serves();
     let (code, said) = quorate(&["aside", "prune", &dir, "--keep", "0"]);
-    assert_eq!((code, c.home.set_asides().unwrap().len()), (0, 0), "{said}");
+    assert_eq!((code, aside::list(&c.home).unwrap().len()), (0, 0), "{said}");
 }
 
 fn data_of_a_living_member_is_never_set_aside(engine: Engine) {
@@ -114,7 +115,7 @@ fn data_of_a_living_member_is_never_set_aside(engine: Engine) {
     b.run(replace);
     b.serves();
     assert_eq!(b.state().unwrap().member, Some(old));
-    assert!(b.home.set_asides().unwrap().is_empty());
+    assert!(aside::list(&b.home).unwrap().is_empty());
 }
 
 fn a_learner_whose_first_start_failed_starts_again_and_one_that_ran_does_not(engine: Engine) {
@@ -194,7 +195,7 @@ fn without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goe
         let file = fs::OpenOptions::new().write(true).open(&filler).unwrap();
         file.set_len(file.metadata().unwrap().len() - (60 << 20)).unwrap();
     };
-    let asides = || c.home.set_asides().unwrap().iter().map(|it| it.member).collect::<Vec<_>>();
+    let asides = || aside::list(&c.home).unwrap().iter().map(|it| it.member).collect::<Vec<_>>();
 
     let first = Cluster::founder(c);
     let (second, start) = replacement(first);
@@ -208,18 +209,18 @@ fn without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goe
     votes(second);
     assert_eq!(asides(), [first]);
     // Worth deleting.
-    let ballast = c.home.set_asides().unwrap()[0].path.join("data/ballast");
+    let ballast = aside::list(&c.home).unwrap()[0].path.join("data/ballast");
     fs::write(&ballast, vec![1; 150 << 20]).unwrap();
 
     let (third, start) = replacement(second);
     // While the room is taken by another cluster's data, nothing is deleted, not even in vain.
-    let foreign = c.home.set_asides().unwrap()[0].path.with_file_name("1-1");
+    let foreign = aside::list(&c.home).unwrap()[0].path.with_file_name("1-1");
     let mut other = stamp.unwrap();
     other.cluster.0 ^= 1;
     fs::create_dir_all(foreign.join("data")).unwrap();
     fs::write(foreign.join("member.json"), serde_json::to_vec(&other).unwrap()).unwrap();
     fs::rename(&ballast, foreign.join("ballast")).unwrap();
-    let own = c.home.set_asides().unwrap()[1].path.join("data");
+    let own = aside::list(&c.home).unwrap()[1].path.join("data");
     fs::rename(&own, foreign.join("more")).unwrap();
     fs::create_dir(&own).unwrap();
     crowd();

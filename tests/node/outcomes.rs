@@ -4,8 +4,7 @@
 
 use std::fs;
 
-use quorate_cluster::{ExitKind, MemberId, founding_member_id};
-use quorate_node::home::NodePhase;
+use quorate_cluster::{ExitKind, MemberId, NodePhase, founding_member_id};
 use serde_json::Value;
 
 use super::support::{Cluster, Engine, Node, Start, eventually};

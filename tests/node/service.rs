@@ -7,8 +7,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use quorate_cluster::ExitKind;
-use quorate_node::home::NodePhase;
+use quorate_cluster::{ExitKind, NodePhase};
 use quorate_testkit::files::delete_dir;
 use serde_json::Value;
 

@@ -259,7 +259,7 @@ fn a_short_log_is_kept_where_snapshots_are_asked_for_often() {
     // Written behind, so it may come a little later, with what is written then.
     let report = eventually("the front of the log is let go", || {
         node.ask(&["put", "k0", "v"]);
-        let report = quorate_node::data::check_log(&node.home.data_dir()).unwrap()?;
+        let report = quorate_home::data::check_log(&node.home.data_dir()).unwrap()?;
         (report.snapshot > 20).then_some(report)
     });
     assert!(report.snapshot < report.last_index && report.last_index > 60, "{report:?}");

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use quorate_cluster::{MemberId, founding_member_id};
-use quorate_node::home::{NodeHome, NodePhase, NodeState};
-use quorate_node::{data, wal};
+use quorate_cluster::{MemberId, NodePhase, founding_member_id};
+use quorate_home::{NodeHome, NodeState, data, wal};
 use quorate_testkit::member::{Ended, Member};
 pub(crate) use quorate_testkit::member::{Engine, bare};
 pub(crate) use quorate_testkit::on_both_engines;

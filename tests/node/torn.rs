@@ -7,9 +7,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::ExitKind;
+use quorate_home::wal;
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
-use quorate_node::wal;
 use quorate_testkit::files::copy_dir;
 use quorate_testkit::member::Member;
 use tonic::transport::Endpoint;

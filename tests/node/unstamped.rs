@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use quorate_cluster::ExitKind;
-use quorate_node::home::{NodeHome, NodePhase};
+use quorate_cluster::{ExitKind, NodePhase};
+use quorate_home::NodeHome;
 use quorate_testkit::files::copy_dir;
 
 use super::support::{Cluster, Engine, Node, bare, eventually, log_dir, on_both_engines};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{AVOIDS_V2_VARIABLE, EtcdVersion, ExitKind, V2Api};
+use quorate_home::wal;
 use quorate_node::upstream::v2_requests::{self, Peers};
-use quorate_node::wal;
 
 use super::support::{Cluster, Engine, Node, Start, bare, eventually};
 

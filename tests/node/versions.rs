@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use quorate_cluster::{EtcdRelease, ExitKind};
+use quorate_cluster::{EtcdRelease, ExitKind, NodePhase};
 use quorate_engine::snapshot_file::read_bookkeeping;
-use quorate_node::home::NodePhase;
 use quorate_node::upstream::admission::record_served_version;
 use quorate_testkit::changed_etcd::{SKIPS_VERSIONS, install};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use quorate_cluster::V2Api;
-use quorate_node::home::{NodeHome, NodeState};
+use quorate_home::{NodeHome, NodeState};
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::files::delete_dir;

@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 
-use quorate_node::home::MAX_LOG_BYTES;
+use quorate_home::MAX_LOG_BYTES;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::{Exit, ExitKind, MemberId, Timestamp, founding_cluster_id};
-use quorate_node::home::NodeHome;
+use quorate_home::NodeHome;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;

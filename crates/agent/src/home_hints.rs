@@ -12,8 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorate_home::files::write_json;
 use quorate_io::clock::Clock;
-use quorate_node::home::write_json;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 

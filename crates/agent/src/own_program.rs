@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Stdio;
 
+use quorate_home::User;
 use quorate_io::programs;
-use quorate_node::home::User;
 use quorate_node::notify;
 use tokio::process::Command;
 

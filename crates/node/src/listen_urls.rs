@@ -12,7 +12,7 @@ use quorate_io::sockets::{self, AddressInUse};
 use quorate_io::tls::Tls;
 use tokio::net::TcpSocket;
 
-use super::barrier::StartRefusal;
+use crate::refusal::StartRefusal;
 
 /// The socket address of an `http://HOST:PORT` or `https://HOST:PORT` URL.
 ///

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use quorate_cluster::{Exit, ExitKind, MemberId};
+use quorate_cluster::{Exit, ExitKind, MemberId, NodePhase};
+use quorate_home::data::DataWatch;
+use quorate_home::{HomeLock, LogFile, NodeHome, NodeState, ProcessRef};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use tokio::task::spawn_blocking;
 
-use super::barrier::StartRefusal;
-use super::data::DataWatch;
-use super::home::{HomeLock, LogFile, NodeHome, NodePhase, NodeState, ProcessRef};
 use super::notify;
 use super::state_reporter::StateReporter;
 use super::tls::NodeTls;
+use crate::refusal::StartRefusal;
 
 /// A `quorate node` process that holds the lock of its home.
 pub(super) struct NodeProcess {

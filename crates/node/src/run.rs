@@ -4,23 +4,25 @@ use std::path::PathBuf;
 
 use futures_util::future::LocalBoxFuture;
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::{EtcdVersion, Exit, ExitKind};
+use quorate_cluster::{EtcdVersion, Exit, ExitKind, NodePhase};
+use quorate_home::data::EngineKind;
+use quorate_home::{HomeLock, Layout, NodeHome};
 use quorate_io::clock::Clock;
 
-use super::barrier::StartRefusal;
-use super::data::EngineKind;
-use super::discovery::{self, Discovery};
-use super::disk_failure::with_disk_failure;
-use super::home::{HomeLock, Layout, NodeHome, NodePhase};
-use super::node_process::{NodeProcess, clean_exit};
-use super::prepare::{PreparedNode, StartRequest, lock_data, prepare_node, refusal};
-use super::restored_founding::restore_founder;
-use super::state_reporter::{self, ReportTargets};
-use super::tls::NodeTls;
-use super::upstream::EtcdBinary;
-use super::waiting::{HealthPages, WAITS_FOR_MEMBERS};
-use super::{embedded, force_new_cluster, import, notify, restore};
-use crate::node_process::wait_for_stop;
+use crate::disk_failure::with_disk_failure;
+use crate::interrupted::settle_unfinished_work;
+use crate::node_process::{NodeProcess, clean_exit, wait_for_stop};
+use crate::recovery::force_new_cluster;
+use crate::refusal::StartRefusal;
+use crate::restore::founding::restore_founder;
+use crate::settings::Discovery;
+use crate::start::prepare::Start;
+use crate::start::{PreparedNode, StartRequest};
+use crate::state_reporter::{self, ReportTargets};
+use crate::tls::NodeTls;
+use crate::upstream::EtcdBinary;
+use crate::waiting::{HealthPages, WAITS_FOR_MEMBERS};
+use crate::{discovery, embedded, import, notify};
 
 /// All that is needed to run a node once.
 #[derive(Clone, Debug)]
@@ -100,11 +102,6 @@ async fn run_until_exit(run: NodeRun) -> Exit {
 }
 
 impl NodeRun {
-    /// Whether `quorate up` or the operator has started this node, now or before.
-    pub(super) fn is_managed(&self) -> bool {
-        !self.request.is_manual() || self.home.config_env_path().exists()
-    }
-
     /// Prepares the home, with an import and discovery before the usual checks, and
     /// `--force-new-cluster` after.
     async fn prepare(
@@ -114,36 +111,41 @@ impl NodeRun {
         tls: &NodeTls,
         mut report_phase: impl FnMut(NodePhase),
     ) -> Result<PreparedNode, StartRefusal> {
-        let (home, mut config) = (&self.home, self.config.clone());
-        restore::check_finished(&home.data_dir()).map_err(|why| refusal(ExitKind::Foreign, why))?;
-        if home.has_interrupted_conversion() {
-            lock_data(home, lock)?;
-            home.finish_conversion()?;
-        }
-        force_new_cluster::finish_switch(home, lock)?;
-        import::finish_interrupted(home, lock)?;
-        import::check_no_way_back_is_under_way(self)?;
+        let NodeRun { home, request, .. } = self;
+        let mut config = self.config.clone();
+        let engine = EngineKind::of(etcd);
+
+        settle_unfinished_work(home, lock)?;
+        import::check_no_way_back_is_under_way(home, &config)?;
         if self.forces_new_cluster {
-            force_new_cluster::check_allowed(self)?;
+            force_new_cluster::check_allowed(home, &config, *request)?;
         }
-        if self.imports_etcd {
-            import::import_if_due(self, lock, tls).await?;
+        if self.imports_etcd && engine == EngineKind::Embedded {
+            import::import_if_due(home, lock, &config, *request, tls).await?;
         }
         if let Some(discovery) = &self.discovery {
-            discovery.complete_config(&mut config, home, lock, tls).await?;
+            discovery::complete_config(discovery, &mut config, home, lock, tls).await?;
         }
-        let prepared =
-            prepare_node(home, lock, config, self.request, etcd, tls, &mut report_phase).await?;
+
+        let start = Start { home, lock, config, request: *request, etcd, tls };
+        let prepared = start.prepare(&mut report_phase).await?;
+
         if self.discovery.is_some() && prepared.is_first_start {
             discovery::save_result(home, &prepared)?;
         }
         if self.forces_new_cluster {
-            force_new_cluster::apply(home, lock, &prepared, EngineKind::of(etcd), tls).await?;
+            force_new_cluster::apply(home, lock, &prepared, engine, tls).await?;
         } else {
-            force_new_cluster::clear_record(home)?;
+            force_new_cluster::rearm(home)?;
         }
         import::wait_for_other_restores(home, &prepared.config, tls, report_phase).await?;
-        let data = home.data_dir();
+
+        self.warn_of_other_layout();
+        Ok(prepared)
+    }
+
+    fn warn_of_other_layout(&self) {
+        let data = self.home.data_dir();
         if self.request.layout == Layout::Member && Layout::of(&data) == Layout::Top {
             tracing::warn!(
                 "the data is not below {0}/member, so copying or moving that directory, as runbooks for \
@@ -151,7 +153,6 @@ impl NodeRun {
                 data.display()
             );
         }
-        Ok(prepared)
     }
 }
 
@@ -218,7 +219,7 @@ impl NodeProcess {
         self.publish_state();
         match engine {
             CheckedEngine::Embedded(options) => {
-                self.run_embedded(run, options, &prepared, &tls).await
+                self.run_embedded(run.request, options, &prepared, &tls).await
             }
             CheckedEngine::Upstream(engine) => {
                 self.run_upstream(&engine, prepared.config, run.avoids_v2_api, &tls).await

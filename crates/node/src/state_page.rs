@@ -29,16 +29,14 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_cluster::{DataVolume, NodeReport};
-use quorate_io::sockets;
-use quorate_io::sockets::AcceptErrorLogger;
-use quorate_io::tls;
-use quorate_io::tls::{HttpVersions, Listener};
+use quorate_home::NodeHome;
+use quorate_io::sockets::{self, AcceptErrorLogger};
+use quorate_io::tls::{self, HttpVersions, Listener};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::barrier::StartRefusal;
-use super::home::NodeHome;
+use crate::refusal::StartRefusal;
 
 /// The largest number of open connections. For a further one, the oldest is closed, so that a
 /// liveness probe can always connect.

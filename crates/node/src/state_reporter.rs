@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_cluster::{DataVolume, Exit, NodeReport};
+use quorate_cluster::{DataVolume, Exit, NodePhase, NodeReport};
+use quorate_home::{HomeLock, NodeHome, NodeState, ProcessRef};
 use quorate_io::clock::Clock;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::barrier::StartRefusal;
-use super::home::{HomeLock, NodeHome, NodePhase, NodeState, ProcessRef};
 use super::notify;
 use super::state_page::{self, PublishedReport};
+use crate::refusal::StartRefusal;
 
 /// How often the progress of a start is measured. A start counts as hanging after some seconds
 /// without progress (`unhealthySeconds` in the cluster file), and in even one second there are two

@@ -349,7 +349,7 @@ mod tests {
         let running = pid.map(|pid| DiscoveredProcess {
             home: "/h".into(),
             node: "a".into(),
-            process: quorate_node::home::ProcessRef { pid, start: 0 },
+            process: quorate_home::ProcessRef { pid, start: 0 },
             is_wrapper: true,
             is_home_deleted: false,
         });

@@ -3,7 +3,9 @@
 use quorate_agent::BadInput;
 use quorate_agent::home::{ClusterHome, is_host_home};
 use quorate_cluster::{Disk, NodeName, quorum};
-use quorate_node::home::{NodeHome, SetAside};
+use quorate_home::NodeHome;
+use quorate_home::aside;
+use quorate_home::aside::SetAside;
 
 use super::next_command;
 use crate::access::{Result, refuse};
@@ -23,7 +25,7 @@ pub(crate) fn check_quorum_after_restore(
     };
     // The node has no vote that could be lost if it has no data, or if an earlier restore has
     // already replaced the data of its member.
-    let was_restored = home.member_before_restore()?.is_some();
+    let was_restored = aside::member_before_restore(home)?.is_some();
     let has_vote = matches!(home.disk(), Disk::Holds(_)) && !was_restored;
     // No vote is lost either if the set-aside belongs to the node's present member.
     if !has_vote || home.read_stamp()?.is_some_and(|it| it.member == set_aside.member) {
@@ -39,7 +41,7 @@ pub(crate) fn check_quorum_after_restore(
     let (mut other_votes, mut restored) = (0, Vec::new());
     for other in nodes.iter().filter(|it| *it != node) {
         let home = cluster.node_home(other);
-        match home.member_before_restore()? {
+        match aside::member_before_restore(&home)? {
             Some(member) => restored.push((other, home, member)),
             None => other_votes += usize::from(matches!(home.disk(), Disk::Holds(_))),
         }
@@ -54,7 +56,7 @@ pub(crate) fn check_quorum_after_restore(
     );
     // The other nodes whose data was replaced by an earlier restore can get their votes back.
     for (other, home, member) in restored {
-        let previous_data = home.set_asides()?.into_iter().rev().find(|it| it.member == member);
+        let previous_data = aside::list(&home)?.into_iter().rev().find(|it| it.member == member);
         if let Some(previous_data) = previous_data {
             let command = next_command::command_for_home(
                 cluster.dir(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_agent::home::ClusterHome;
 use quorate_cluster::spec::Engine;
 use quorate_cluster::{ClusterId, Exit, ExitKind, LogEnd, NodeName};
+use quorate_home::ProcessRef;
 use quorate_io::clock::Clock;
-use quorate_node::home::ProcessRef;
 use quorate_plan::StoreProblem;
 use quorate_plan::recovery::{
     NodeRemains, RecoveryChoice, RecoverySource, choose_timeline, name_of_backups,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use quorate_agent::cluster_file::last_spec;
 use quorate_cluster::ReadResult;
-use quorate_node::home::ProcessRef;
+use quorate_home::ProcessRef;
 use quorate_plan::recovery::{PAUSED, RecoveryChoice};
 
 use super::ways::describe_ways;

@@ -4,7 +4,8 @@ use std::io;
 use std::process::Command;
 
 use quorate_agent::own_program::own_command_as_member;
-use quorate_node::home::{User, do_task_as_member};
+use quorate_home::User;
+use quorate_node::member_task::do_task_as_member;
 
 /// Do one task on a node's home for the parent process
 #[derive(clap::Args)]

@@ -1,6 +1,8 @@
 //! The command `quorate convert`, which changes the layout of a stopped member's data directory.
 
-use quorate_node::home::{ConversionError, Layout, NodeHome};
+use quorate_home::{Layout, NodeHome};
+use quorate_node::conversion::ConversionError;
+use quorate_node::conversion::convert_layout;
 
 use crate::cli::prelude::*;
 
@@ -26,7 +28,7 @@ pub(crate) fn run(Args { data_dir, layout }: Args) -> Result<()> {
     if !data_dir.is_dir() {
         refuse!("{dir} is no directory; name a data directory");
     }
-    match NodeHome::of_data_dir(&data_dir).convert_layout(layout) {
+    match convert_layout(&NodeHome::of_data_dir(&data_dir), layout) {
         Ok(true) => println!("{dir} now has the layout `{layout}`."),
         Ok(false) => println!("{dir} has the layout `{layout}` already."),
         Err(ConversionError::Refused(why)) => refuse!("{dir} is not converted: {why}"),

@@ -10,13 +10,13 @@ use std::str::FromStr;
 use quorate_cluster::render::{NodeConfig, env_name};
 use quorate_cluster::{AVOIDS_V2_VARIABLE, Exit, ExitKind, FoundingId, MemberId};
 use quorate_engine::log::Entry;
+use quorate_home::{Layout, NodeHome};
 use quorate_io::clock::Clock;
 use quorate_io::sockets::FILE_LIMIT_ADVICE;
-use quorate_node::embedded::{self, END_NO_SPACE_VARIABLE, LogSettings};
-use quorate_node::home::{Layout, NodeHome};
-use quorate_node::prepare::StartRequest;
+use quorate_node::embedded::{self, LogSettings};
 use quorate_node::run::{Engine, NodeRun, run_node};
-use quorate_node::settings::{self, Settings};
+use quorate_node::settings::{self, END_NO_SPACE_VARIABLE, Settings};
+use quorate_node::start::StartRequest;
 use quorate_node::state_reporter::{ReportTargets, report_early_exit};
 use quorate_node::{listen_urls, tls};
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use quorate_agent::cluster_file::{self, null_fields};
 use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
-use quorate_node::home::replace_file;
+use quorate_home::files::replace_file;
 
 use crate::access::show_finding;
 use crate::cli::prelude::*;

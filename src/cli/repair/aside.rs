@@ -2,7 +2,9 @@
 //! directories of former members, which are renamed and kept in the home of their node.
 
 use quorate_cluster::{MemberId, NodeName, Timestamp};
-use quorate_node::home::{NodeHome, Retention, SetAside};
+use quorate_home::NodeHome;
+use quorate_home::aside;
+use quorate_home::aside::{Retention, SetAside};
 use serde::Serialize;
 
 use super::inspect::node_homes;
@@ -88,16 +90,16 @@ pub(crate) fn run(args: Args) -> Result<()> {
         Args::Prune { cluster, node, keep, force } => {
             let (node, home) = find_node(cluster, &node)?;
             let retention = if force {
-                Retention { prunable: home.set_asides()?, warnings: Vec::new() }
+                Retention { prunable: aside::list(&home)?, warnings: Vec::new() }
             } else {
-                home.retention_on_request()?
+                aside::retention_on_request(&home)?
             };
             let deleted = retention.surplus(keep);
-            home.delete_set_asides(deleted)?;
+            aside::delete(&home, deleted)?;
             print_lines(deleted.iter().map(|it| format!("deleted {} of {node}", it.name)));
             print_lines(retention.warnings.clone());
             if deleted.is_empty() {
-                println!("nothing to delete: {node} keeps {} of {keep}", home.set_asides()?.len());
+                println!("nothing to delete: {node} keeps {} of {keep}", aside::list(&home)?.len());
             }
         }
     }
@@ -114,7 +116,7 @@ fn find_node(cluster: ClusterArg, node: &str) -> Result<(NodeName, NodeHome)> {
 fn list_set_asides(nodes: &[(NodeName, NodeHome)], output: OutputArg) -> Result<()> {
     let mut rows = Vec::new();
     for (node, home) in nodes {
-        for set_aside in home.set_asides()? {
+        for set_aside in aside::list(home)? {
             let (bytes, path) = (set_aside.bytes()?, set_aside.path.display().to_string());
             let SetAside { name, member, at, .. } = set_aside;
             rows.push(SetAsideRow { node: node.clone(), name, member, at, bytes, path });
@@ -137,7 +139,7 @@ fn restore_set_aside(
     name: Option<&str>,
     is_forced: bool,
 ) -> Result<()> {
-    let set_asides = home.set_asides()?;
+    let set_asides = aside::list(home)?;
     let set_aside = match name {
         Some(name) => set_asides.iter().find(|it| it.name == name),
         None => set_asides.last(),
@@ -161,7 +163,7 @@ fn restore_set_aside(
     if !is_forced {
         check_quorum_after_restore(node, home, set_aside)?;
     }
-    let present_data = home.restore_set_aside(&lock, &set_aside.name)?;
+    let present_data = aside::restore(home, &lock, &set_aside.name)?;
     println!("{node} has the data of member {} again", set_aside.member);
     if let Some(path) = present_data {
         println!("what was there is kept in {}", path.display());

@@ -4,8 +4,10 @@
 use quorate_cluster::{
     ClusterId, Disk, Exit, FoundingId, Incarnation, LogDefect, MemberId, NodeName,
 };
-use quorate_node::home::{NodeHome, Stamp};
-use quorate_node::wal::WalReport;
+use quorate_home::aside;
+use quorate_home::disk;
+use quorate_home::wal::WalReport;
+use quorate_home::{NodeHome, Stamp};
 use serde::Serialize;
 
 use crate::cli::args::cluster::ClusterArg;
@@ -104,7 +106,7 @@ fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
     // copy, so its data is shown as usable. A node that `quorate up` starts does not accept it. The
     // latter has a `config.env`.
     let is_managed = home.config_env_path().exists();
-    let unverified = home.unverified_data().ok().flatten().filter(|_| !is_managed);
+    let unverified = disk::find_unverified_data(home).ok().flatten().filter(|_| !is_managed);
     let restorable_stamp =
         unverified.and_then(|it| it.stamp_copy).filter(|_| !home.is_inside_data());
     let disk = match &restorable_stamp {
@@ -125,7 +127,7 @@ fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
         }),
         log: report.map(LogView::from),
         bytes: home.data_bytes()?,
-        asides: home.set_asides()?.into_iter().map(|a| a.name).collect(),
+        asides: aside::list(home)?.into_iter().map(|a| a.name).collect(),
         last_exit: home.read_state()?.and_then(|state| state.exit),
     })
 }

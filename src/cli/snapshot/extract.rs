@@ -5,8 +5,9 @@ use std::fs::File;
 use indicatif::ProgressBar;
 use quorate_backup::{LOST_ALARM_WARNING, Scratch, TemporaryMember, block_on, raised_revision};
 use quorate_cluster::with_causes;
-use quorate_node::data::{self, EngineKind};
-use quorate_node::home::NodeHome;
+use quorate_home::NodeHome;
+use quorate_home::data::{self, EngineKind};
+use quorate_node::recovery::stopped_member::{StoppedMember, copy_as_only_member};
 use quorate_node::upstream::EtcdBinary;
 
 use super::format::FormatArgs;
@@ -97,7 +98,7 @@ fn extract_embedded(
 ) -> Result<i64> {
     bar.set_message("reading the data");
     let dir = scratch.dir()?;
-    let member = block_on(NodeHome::new(dir.path()).open_stopped_member(&args.data_dir))?;
+    let member = block_on(StoppedMember::open(&NodeHome::new(dir.path()), &args.data_dir))?;
     print_warnings(bar, member.has_corrupt_alarm().then_some(LOST_ALARM_WARNING));
     bar.set_message("writing the snapshot file");
     let revision = member.revision();
@@ -116,7 +117,7 @@ fn extract_upstream(
 ) -> Result<i64> {
     bar.set_message("copying the data");
     let dir = scratch.dir()?;
-    let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(&args.data_dir))?;
+    let member = block_on(copy_as_only_member(&NodeHome::new(dir.path()), &args.data_dir))?;
     let flags = [
         format!("--exec={}", etcd.display()),
         format!("--expect-member={member}"),

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use clap::ValueEnum;
 use quorate_agent::own_program::{is_denied, own_command_as_member};
 use quorate_backup::Scratch;
-use quorate_node::home::{NodeHome, User};
+use quorate_home::{NodeHome, User};
 use rustix::fs::{Mode, OFlags};
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@ use clap::ArgAction;
 use quorate_cluster::render::NodeConfig;
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::snapshot_file::Summary;
-use quorate_node::home::{Layout, NodeHome};
+use quorate_home::{Layout, NodeHome};
 use quorate_node::restore::{RestoreError, RestoreOptions, Restored, restore};
 use quorate_node::settings::read_settings;
 

@@ -5,7 +5,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_backup::LOST_ALARM_WARNING;
 use quorate_engine::raft::{AffectedKey, KeyLoss};
 use quorate_engine::snapshot_file::FileFormat;
-use quorate_node::home::NodeHome;
+use quorate_home::NodeHome;
+use quorate_node::recovery::stopped_member;
 use serde::Serialize;
 
 use super::extract::Args;
@@ -91,7 +92,8 @@ pub(super) fn run(args: Args) -> Result<()> {
     let report = run_interruptibly(move |bar| {
         bar.set_message("reading the data");
         let dir = scratch.dir()?;
-        let (salvage, _lock) = NodeHome::new(dir.path()).salvage(&data_dir, bump_revision)?;
+        let (salvage, _lock) =
+            stopped_member::salvage(&NodeHome::new(dir.path()), &data_dir, bump_revision)?;
         // A recovery would bootstrap an empty cluster from such a snapshot.
         let is_uncertain = salvage.has_unknown_keys
             || salvage.affected.iter().any(|it| it.loss == KeyLoss::Uncertain);

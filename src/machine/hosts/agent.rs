@@ -9,9 +9,9 @@ use quorate_agent::network::host_of;
 use quorate_agent::port::AGENT_PORT;
 use quorate_client::round_trip;
 use quorate_cluster::{MemberId, NodeName, Process, ReadResult, Timestamp, with_causes};
+use quorate_home::{HomeLock, NodeHome, User};
 use quorate_io::clock::Clock;
 use quorate_io::version;
-use quorate_node::home::{HomeLock, NodeHome, User};
 use quorate_plan::report::Platform;
 use quorate_reconcile::metrics::Metrics;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_agent::home::tls_files::{read_bundle, read_file};
 use quorate_cluster::spec::CertificateCopySpec;
+use quorate_home::files::{create_dirs, replace_file};
 use quorate_io::tls::managed::{Bundle, BundleName};
-use quorate_node::home::{create_dirs, replace_file};
 use rustix::fs::{Mode, OFlags};
 
 use super::HostAgent;

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_agent::home::{ClusterHome, HOST_FILE};
 use quorate_cluster::{HostId, NodeName};
-use quorate_node::home::{HomeError, ProcessRef, read_json, write_json};
+use quorate_home::files::{read_json, write_json};
+use quorate_home::{HomeError, ProcessRef};
 use serde::{Deserialize, Serialize};
 
 use super::HostError;

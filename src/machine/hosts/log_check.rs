@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::{MemberId, Timestamp};
+use quorate_home::NodeHome;
 use quorate_io::clock::Clock;
-use quorate_node::home::NodeHome;
 
 use super::HostError;
 

@@ -48,7 +48,7 @@ use quorate_agent::RunError;
 use quorate_agent::home::ClusterHomeError;
 use quorate_agent::systemd::SystemctlError;
 use quorate_cluster::spec::SpecError;
-use quorate_node::home::HomeError;
+use quorate_home::HomeError;
 pub(crate) use recovery::BackupReach;
 pub use recovery::{RecoveryAction, RecoveryOptions, RecoveryRequest};
 pub use spec::HostSpec;

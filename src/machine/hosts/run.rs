@@ -11,8 +11,8 @@ use quorate_agent::home::{ClusterHome, is_host_home, shared_files};
 use quorate_agent::run::{Agent, Emit, End, Event, OwnState, Run, pause_after, write_home_hint};
 use quorate_agent::{RunError, home_hints, systemd};
 use quorate_cluster::{Timestamp, Wanted, with_causes};
+use quorate_home::User;
 use quorate_io::StopSignals;
-use quorate_node::home::User;
 use quorate_plan::Step;
 use quorate_reconcile::{Turn, take_turn};
 

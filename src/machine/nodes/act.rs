@@ -18,7 +18,7 @@ use quorate_cluster::{
     Disk, Exit, ExitKind, Founding, FoundingId, Member, MemberId, NodeName, Observed, Process,
     Role, Timestamp, Wanted, with_causes,
 };
-use quorate_node::home::{NodeHome, User};
+use quorate_home::{NodeHome, User, aside, first_start};
 use quorate_plan::{StartNode, Step, StopReason};
 use quorate_reconcile::membership::not_now;
 use quorate_reconcile::{Outcome, test_abort};
@@ -150,7 +150,8 @@ impl LocalNodes {
             };
             // A node may be started again if it has promised to found this cluster with the others,
             // and its engine has not run since.
-            let has_promised = self.home.node_home(name).promised_founding()? == Some(id);
+            let has_promised =
+                first_start::promised_founding(&self.home.node_home(name))? == Some(id);
             if !founding.started.insert(name.clone()) && !has_promised {
                 return Ok(not_now(format!("{name} was started before")));
             }
@@ -465,12 +466,12 @@ impl LocalNodes {
         for node in wanted.nodes.keys() {
             let home = self.home.node_home(node);
             // Reading the data may take a child process, which is too much for every turn.
-            let basis = (home.set_asides()?, list.members.iter().map(|it| it.id).collect(), keep);
+            let basis = (aside::list(&home)?, list.members.iter().map(|it| it.id).collect(), keep);
             if self.pruned.get(node) == Some(&basis) {
                 continue;
             }
-            let retention = home.retention(list, founding)?;
-            home.delete_set_asides(retention.surplus(keep))?;
+            let retention = aside::retention(&home, list, founding)?;
+            aside::delete(&home, retention.surplus(keep))?;
             self.pruned.insert(node.clone(), basis);
             for warning in retention.warnings {
                 self.warnings.entry(warning).or_default();
@@ -501,7 +502,7 @@ impl LocalNodes {
         match (home.disk(), data_of) {
             (Disk::Empty, _) => {}
             (_, Some(member)) => {
-                home.set_aside(&lock, member)?;
+                aside::set_aside(&home, &lock, member)?;
             }
             (_, None) => return Ok(not_now(format!("{node} holds data that was not seen before"))),
         }

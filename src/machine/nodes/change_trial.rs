@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use quorate_agent::home::read_config;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{Disk, RolloutPolicy};
-use quorate_node::home::{HomeError, NodeHome, read_json, write_json};
-use quorate_node::record_file::RecordFile;
+use quorate_home::files::{read_json, write_json};
+use quorate_home::{HomeError, NodeHome, RecordFile};
 use serde::{Deserialize, Serialize};
 
 use super::Engine;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use quorate_client::peer::PeerClient;
 use quorate_client::{Client, Status};
 use quorate_cluster::{EtcdRelease, EtcdVersion, MemberId, NodeName, Role, Vote};
+use quorate_home::wal;
 use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::upstream::{EtcdBinary, admission, findings};
-use quorate_node::wal;
 
 use super::change_trial::{Programs, last_programs, present_programs};
 use super::{Engine, LocalNodes};

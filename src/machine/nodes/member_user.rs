@@ -8,8 +8,8 @@ use quorate_agent::BadInput;
 use quorate_agent::own_program::is_denied;
 use quorate_agent::paths::real_path;
 use quorate_cluster::render::NodeConfig;
+use quorate_home::{HomeError, NodeHome, User};
 use quorate_io::programs;
-use quorate_node::home::{HomeError, NodeHome, User};
 use quorate_node::listen_urls::{
     HTTP_URLS_SETTING, METRICS_URLS_SETTING, extra_urls, socket_address,
 };

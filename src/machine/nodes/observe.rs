@@ -18,11 +18,11 @@ use quorate_client::{Status, TimeLimit};
 use quorate_cluster::render::{self, NodeConfig};
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
-    CallRefusal, DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed,
-    ObservedNode, Process, Timestamp, Wanted,
+    CallRefusal, DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, NodePhase,
+    Observed, ObservedNode, Process, Timestamp, Wanted,
 };
+use quorate_home::{NodeHome, NodeState, first_start};
 use quorate_io::clock::Clock;
-use quorate_node::home::{NodeHome, NodePhase, NodeState};
 use quorate_reconcile::history::Readings;
 use quorate_reconcile::membership::{self, authorization_refusal};
 
@@ -376,7 +376,7 @@ pub(crate) fn read_node(home: &NodeHome) -> LocalNode {
             None
         }
     };
-    let promised = home.promised_founding().ok().flatten();
+    let promised = first_start::promised_founding(home).ok().flatten();
     let on_trial = change_trial::is_on_trial(home, &disk);
     LocalNode { reading, disk, config, stamp: stamped_owner(home), promised, on_trial }
 }

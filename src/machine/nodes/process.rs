@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use quorate_agent::home::io_error;
 use quorate_agent::own_program::own_command_as;
-use quorate_cluster::{FoundingId, MemberId, Process, with_causes};
-use quorate_node::home::{HomeError, NodeHome, NodePhase, NodeState, ProcessRef, User};
+use quorate_cluster::{FoundingId, MemberId, NodePhase, Process, with_causes};
+use quorate_home::{HomeError, NodeHome, NodeState, ProcessRef, User};
 use rustix::process::Signal;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_agent::paths::real_path;
 use quorate_cluster::NodeName;
-use quorate_node::home::ProcessRef;
+use quorate_home::ProcessRef;
 use rustix::process::Signal;
 
 use super::LocalError;

@@ -13,8 +13,10 @@ use quorate_cluster::render::backup::{CommandLine, RESTORE_STATUS_VARIABLE};
 use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::spec::{ClusterSpec, RestoreSpec};
 use quorate_cluster::{ClusterId, ClusterRecord, Disk, Founding, NodeName, Observed, Wanted};
-use quorate_node::check_without_certificates;
-use quorate_node::home::{HomeError, ProcessRef, read_json, write_json, write_text};
+use quorate_home::files::{read_json, write_json, write_text};
+use quorate_home::{HomeError, ProcessRef, aside};
+use quorate_node::recovery::check_snapshot;
+use quorate_node::restore::founding::check_without_certificates;
 use quorate_plan::next_step;
 use quorate_plan::recovery::{
     LostCluster, NodeRemains, RecoveryChoice, RecoverySource, SnapshotOrigin, find_refusal,
@@ -296,7 +298,7 @@ impl LocalNodes {
             let mut homes = self.home.nodes()?.into_iter().map(|it| self.home.node_home(&it));
             let home = homes.find(|it| it.member_user().is_some());
             let checked = tokio::task::spawn_blocking(move || match home {
-                Some(home) => home.check_snapshot(&path).map_err(|it| it.to_string()),
+                Some(home) => check_snapshot(&home, &path).map_err(|it| it.to_string()),
                 None => check_without_certificates(&path).map_err(|it| it.to_string()),
             });
             let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;
@@ -378,8 +380,8 @@ impl LocalNodes {
             let lock = home.try_lock()?;
             let lock =
                 lock.ok_or_else(|| LocalError::Unstoppable { node: home.dir().to_owned() })?;
-            home.set_any_data_aside(&lock)?;
-            home.keep_set_asides()?;
+            aside::set_any_data_aside(&home, &lock)?;
+            aside::keep_all(&home)?;
             home.remove_node_files(&lock)?;
             abort_if_requested("recover", "after");
         }

@@ -20,8 +20,9 @@ use quorate_agent::home::tls_files::read_file;
 use quorate_agent::home::{ClusterHome, ClusterHomeError, io_error, read_config};
 use quorate_agent::paths::HOST_HOMES_DIR;
 use quorate_cluster::Wanted;
+use quorate_home::files::{create_dirs, replace_file};
+use quorate_home::{NodeHome, User, change_owner};
 use quorate_io::tls::managed::{Bundle, BundleName};
-use quorate_node::home::{NodeHome, User, change_owner, create_dirs, replace_file};
 
 use super::{LocalError, LocalNodes};
 

@@ -18,7 +18,7 @@ use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper_util::rt::TokioIo;
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_node::barrier::StartRefusal;
+use quorate_node::refusal::StartRefusal;
 use quorate_node::upstream::{EtcdBinary, messages};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tokio::net::UnixStream;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_cluster::{Disk, ExitKind};
+use quorate_home::NodeHome;
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_io::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -19,7 +20,6 @@ use quorate_io::proto::etcdserverpb::{
     RequestOp, ResponseHeader, StatusRequest, TxnRequest,
 };
 use quorate_io::proto::mvccpb::KeyValue;
-use quorate_node::home::NodeHome;
 use quorate_testkit::chance::Chance;
 use quorate_testkit::files::{copy_dir, delete_dir, delete_dir_if_exists};
 use quorate_testkit::member::Engine::{Embedded, Etcd};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_node::home::HomeError;
+use quorate_home::HomeError;
 use quorate_reconcile::TurnError;
 
 use super::record::RECORD_FORMAT_VERSION;

@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_node::home::ProcessRef;
+use quorate_home::ProcessRef;
 
 use super::{ClusterHome, ClusterHomeError, io_error};
 use crate::paths::real_path;

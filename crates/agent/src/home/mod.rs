@@ -7,7 +7,7 @@
 //! HOME/up.json           what that `up` is doing, for `quorate status`
 //! HOME/up.requests/NODE  a request to replace NODE's member, until `up` has recorded it
 //! HOME/.gitignore        keeps git away from the keys; `own_files` has the names of all files
-//! HOME/NODE/             the home of one node (see node::home)
+//! HOME/NODE/             the home of one node (see quorate_home)
 //! ```
 
 mod defaults;
@@ -30,7 +30,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::render::{self, NodeConfig};
 use quorate_cluster::{NodeName, ReplaceRequest};
-use quorate_node::home::{NodeHome, create_dirs};
+use quorate_home::files::create_dirs;
+use quorate_home::{NodeHome, ProcessRef};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{ClusterHomeError, io_error};

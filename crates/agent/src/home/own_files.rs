@@ -8,8 +8,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::NodeName;
+use quorate_home::NodeHome;
+use quorate_home::files::{create_dirs, write_text};
 use quorate_io::tls::managed::Bundle;
-use quorate_node::home::{NodeHome, create_dirs, write_text};
 use rustix::fs::{Mode, OFlags};
 
 use super::{ClusterHome, ClusterHomeError, io_error, read_config};

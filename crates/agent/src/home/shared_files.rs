@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use quorate_node::home::{User, create_dirs};
+use quorate_home::User;
+use quorate_home::files::create_dirs;
 
 use super::{ClusterHome, ClusterHomeError, io_error};
 use crate::paths::HOST_HOMES_DIR;

@@ -8,7 +8,7 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{HashVerdict, Wanted};
-use quorate_node::home::{read_json, write_json};
+use quorate_home::files::{read_json, write_json};
 use quorate_plan::report::Report;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -17,12 +17,13 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::Wanted;
 use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::tls::{CA_FILE, TlsStage};
+use quorate_home::User;
+use quorate_home::files::{create_dirs, replace_file, write_text};
 use quorate_io::tls::TlsFile;
 use quorate_io::tls::managed::{
     AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, CERTIFICATE_FILE, CertificateError,
     Issuer, KEY_FILE, Purpose,
 };
-use quorate_node::home::{User, create_dirs, replace_file, write_text};
 use quorate_plan::report::shell_word;
 
 use super::shared_files::share_new_file;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use quorate_cluster::{Exit, NodeName, Timestamp};
-use quorate_node::home::ProcessRef;
+use quorate_home::ProcessRef;
 use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
 

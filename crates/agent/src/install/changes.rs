@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fmt, io};
 
+use quorate_home::files::{create_dirs, replace_file};
 use quorate_io::programs;
-use quorate_node::home::{create_dirs, replace_file};
 
 use crate::error::RunError;
 use crate::home::shared_files::create_public_dirs;

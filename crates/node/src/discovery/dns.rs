@@ -18,7 +18,7 @@ use quorate_cluster::ExitKind;
 use quorate_cluster::render::{InitialState, NodeConfig};
 
 use super::{Failure, InitialCluster, MAX_MEMBERS};
-use crate::prepare::refusal;
+use crate::refusal::refusal;
 
 /// The variable with the DNS server to ask for SRV records, instead of the system's.
 const SERVER_VARIABLE: &str = "QUORATE_DNS_SERVER";

@@ -5,7 +5,6 @@
 
 mod dns;
 mod registry;
-mod settings;
 mod v2;
 mod v3;
 
@@ -13,17 +12,17 @@ use std::time::Duration;
 
 use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::{Disk, ExitKind, MemberId};
+use quorate_home::first_start;
+use quorate_home::{HomeError, HomeLock, NodeHome, RecordFile};
 use serde::{Deserialize, Serialize};
 
-pub use self::settings::Discovery;
-use self::settings::Source;
-use super::barrier::StartRefusal;
-use super::home::{HomeError, HomeLock, NodeHome};
-use super::prepare::{PreparedNode, lock_data, refusal};
-use super::record_file::RecordFile;
 use super::tls::NodeTls;
 use super::waiting::{HealthPages, WAITS_FOR_MEMBERS, WaitReminder};
 use super::{listen_urls, notify};
+use crate::refusal::{StartRefusal, refusal};
+use crate::settings::discovery::{Discovery, DiscoveryMethod};
+use crate::start::PreparedNode;
+use crate::start::claim::lock_data;
 
 /// The pause between two attempts doubles from the first value to the second.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -67,53 +66,54 @@ impl From<HomeError> for Failure {
     }
 }
 
-impl Discovery {
-    /// Fills in the initial cluster. Without data, this waits until all members are known.
-    pub(super) async fn complete_config(
-        &self,
-        config: &mut NodeConfig,
-        home: &NodeHome,
-        lock: &HomeLock,
-        tls: &NodeTls,
-    ) -> Result<(), StartRefusal> {
-        lock_data(home, lock)?;
-        if home.disk() != Disk::Empty {
-            // The list only names the peers to ask, so a node with data can start without it.
-            if let Ok(Some(Record::Started { member, members })) = Record::read(home)
-                && matches!(home.read_stamp_in_data_dir(), Ok(Some(it)) if it.member == member)
-            {
-                config.initial_cluster = members;
-            }
-            return Ok(());
+/// Fills in the initial cluster. Without data, this waits until all members are known.
+pub(super) async fn complete_config(
+    discovery: &Discovery,
+    config: &mut NodeConfig,
+    home: &NodeHome,
+    lock: &HomeLock,
+    tls: &NodeTls,
+) -> Result<(), StartRefusal> {
+    lock_data(home, lock)?;
+    if home.disk() != Disk::Empty {
+        // The list only names the peers to ask, so a node with data can start without it.
+        if let Ok(Some(Record::Started { member, members })) = Record::read(home)
+            && matches!(home.read_stamp_in_data_dir(), Ok(Some(stamp)) if stamp.member == member)
+        {
+            config.initial_cluster = members;
         }
-        if config.initial_cluster_state == InitialState::New {
-            check_never_started(home)?;
-        }
-        // A registration is permanent, so a node that cannot start should not make one.
-        listen_urls::check_ports_free(config)?;
-        let pages = HealthPages::open(config, &tls.clients, WAITS_FOR_MEMBERS);
-        let found = self.wait_for_members(config, home).await;
-        pages.close().await;
-        config.initial_cluster = found?;
-        tracing::info!("discovered the members {}", format_members(&config.initial_cluster));
-        Ok(())
+        return Ok(());
     }
 
-    async fn wait_for_members(
-        &self,
-        config: &NodeConfig,
-        home: &NodeHome,
-    ) -> Result<InitialCluster, StartRefusal> {
-        match &self.0 {
-            Source::Dns(names) => retry(async || dns::find_members(names, config).await).await,
-            Source::V2(url) => {
-                let mut service = v2::Service::new(url);
-                retry(async || registry::find_members(&mut service, config, home).await).await
-            }
-            Source::V3(settings) => {
-                let mut service = v3::Service::new(settings)?;
-                retry(async || registry::find_members(&mut service, config, home).await).await
-            }
+    // A registration is permanent, so a node that cannot start should not make one.
+    if config.initial_cluster_state == InitialState::New {
+        check_never_started(home)?;
+    }
+    listen_urls::check_ports_free(config)?;
+
+    let pages = HealthPages::open(config, &tls.clients, WAITS_FOR_MEMBERS);
+    let found = wait_for_members(discovery, config, home).await;
+    pages.close().await;
+
+    config.initial_cluster = found?;
+    tracing::info!("discovered the members {}", format_members(&config.initial_cluster));
+    Ok(())
+}
+
+async fn wait_for_members(
+    Discovery(method): &Discovery,
+    config: &NodeConfig,
+    home: &NodeHome,
+) -> Result<InitialCluster, StartRefusal> {
+    match method {
+        DiscoveryMethod::Dns(names) => retry(async || dns::find_members(names, config).await).await,
+        DiscoveryMethod::V2(url) => {
+            let mut service = v2::Service::new(url);
+            retry(async || registry::find_members(&mut service, config, home).await).await
+        }
+        DiscoveryMethod::V3(settings) => {
+            let mut service = v3::Service::new(settings)?;
+            retry(async || registry::find_members(&mut service, config, home).await).await
         }
     }
 }
@@ -129,7 +129,8 @@ pub(super) fn save_result(home: &NodeHome, prepared: &PreparedNode) -> Result<()
 fn check_never_started(home: &NodeHome) -> Result<(), StartRefusal> {
     let was_prepared =
         home.read_stamp()?.is_some() || matches!(Record::read(home)?, Some(Record::Started { .. }));
-    if !was_prepared || home.read_promise()?.is_some() || home.has_started_without_log() {
+    if !was_prepared || home.read_promise()?.is_some() || first_start::has_started_without_log(home)
+    {
         return Ok(());
     }
     let what = format!(

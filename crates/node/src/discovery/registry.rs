@@ -6,12 +6,11 @@
 
 use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::{ExitKind, MemberId, checked_url, founding_member_id};
+use quorate_home::{NodeHome, RecordFile};
 
 use super::{Failure, InitialCluster, MAX_MEMBERS, REPLACEMENT_ADVICE, Record, format_members};
-use crate::founders::find_repeated_url;
-use crate::home::NodeHome;
-use crate::prepare::refusal;
-use crate::record_file::RecordFile;
+use crate::peers::founders::find_repeated_url;
+use crate::refusal::refusal;
 
 /// The largest answer of a discovery service that is read.
 pub(super) const MAX_ANSWER_BYTES: usize = 1 << 20;

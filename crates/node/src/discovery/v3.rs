@@ -15,9 +15,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::Failure;
 use super::registry::{MAX_ANSWER_BYTES, Registration, Registry};
-use super::settings::{CA_FILE, CERT_FILE, KEY_FILE, Login, V3Settings};
-use crate::barrier::StartRefusal;
-use crate::prepare::refusal;
+use crate::refusal::{StartRefusal, refusal};
+use crate::settings::discovery::{CA_FILE, CERT_FILE, KEY_FILE, Login, V3Settings};
 
 pub(super) struct Service<'a> {
     settings: &'a V3Settings,

@@ -18,7 +18,7 @@ use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType, Member};
 use tokio::time::sleep;
 
-use crate::prepare::PEER_TIMEOUT;
+use crate::peers::PEER_TIMEOUT;
 use crate::waiting::WaitReminder;
 
 /// The pause between two requests for a hash that is not there yet.

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Nothing here makes decisions. The meaning of the settings is in `options`, whether the node may
-//! start is decided in [`prepare`](super::prepare), and why the raft node ended is in [`RaftExit`].
+//! start is decided in [`start`](crate::start), and why the raft node ended is in [`RaftExit`].
 
 mod compaction;
 mod corruption;
@@ -25,24 +25,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lone_founder::LoneFounder;
-use crate::run::NodeRun;
-
 pub use compaction::Retention;
 use corruption::CorruptionChecker;
 pub use corruption::CorruptionChecks;
 pub use effects::{Effect, SettingSupport, setting_support};
 pub use gates::feature_gates;
 pub use options::{EmbeddedOptions, LogLevel, LogOutput, LogSettings, OptionError, read_options};
-pub use own_alarm::END_NO_SPACE_VARIABLE;
-use quorate_cluster::{Exit, ExitKind, with_causes};
+use quorate_cluster::{Exit, ExitKind, NodePhase, with_causes};
 use quorate_engine::api::{Api, ClientListener, Metrics};
 use quorate_engine::log::{LogError, MemberIds};
 use quorate_engine::platform::BoundPort;
-use quorate_engine::raft::{RaftConfig, RaftExit, StartError};
+use quorate_engine::raft::{self, RaftConfig, RaftExit, StartError};
 use quorate_engine::replica::Replica;
+use quorate_engine::serve;
 use quorate_engine::watch::{WatchHub, WatchLimits};
-use quorate_engine::{raft, serve};
+use quorate_home::Stamp;
+use quorate_home::data::{DataWatch, write_guard};
 use quorate_io::clock::Clock;
 use quorate_io::sockets;
 use quorate_io::tls::{Listener, Tls};
@@ -50,17 +48,18 @@ use resources::ClientThreads;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
-use super::barrier::StartRefusal;
-use super::data::DataWatch;
-use super::founders::Founders;
-use super::home::{NodePhase, Stamp, write_guard};
 use super::node_process::{NodeProcess, clean_exit};
-use super::prepare::{PreparedNode, other_peer_urls};
 use super::standby::Standby;
 use super::tls::NodeTls;
 use super::waiting::WaitReminder;
 use super::{listen_urls, notify};
 use crate::node_process::wait_for_stop;
+use crate::peers::founders::Founders;
+use crate::peers::other_peer_urls;
+use crate::refusal::StartRefusal;
+use crate::start::claim::require_stamp;
+use crate::start::lone_founder::LoneFounder;
+use crate::start::{PreparedNode, StartRequest};
 
 /// How often the data directory and the log are checked.
 const DATA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -142,7 +141,7 @@ impl NodeProcess {
     /// Runs the embedded engine until it ends, and returns why it ended.
     pub(super) async fn run_embedded(
         &mut self,
-        run: &NodeRun,
+        request: StartRequest,
         options: &EmbeddedOptions,
         prepared: &PreparedNode,
         tls: &NodeTls,
@@ -152,11 +151,9 @@ impl NodeProcess {
             kind: ExitKind::Unknown,
             detail: format!("the metrics cannot be set up: {error}"),
         })?;
-        let stamp = self.home.read_stamp()?.ok_or_else(|| StartRefusal {
-            kind: ExitKind::Unknown,
-            detail: format!("{} has no stamp", self.home.dir().display()),
-        })?;
-        let founder = LoneFounder::at_start(run, prepared, &tls.peers, &stamp)?;
+        let stamp = require_stamp(&self.home)?;
+        let home = self.home.clone();
+        let founder = LoneFounder::at_start(&home, request, prepared, &tls.peers, &stamp)?;
         let clients = [&config.listen_client_urls[..], &options.http_urls].concat();
         // The peer ports refuse connections until the engine serves them, so that peers that ask
         // early get an error at once instead of waiting.

@@ -15,17 +15,13 @@ use quorate_engine::api::Api;
 use quorate_engine::apply::{Operation, State};
 use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
+use quorate_home::files::{read_json, write_json};
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, RangeRequest};
 use quorate_plan::ROOM_PERCENT;
 use quorate_plan::care::{CareStep, end_own_alarm};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-
-use crate::home::{read_json, write_json};
-
-/// With `false`, a member under the name `etcd` leaves its alarm to a person, as etcd does.
-pub const END_NO_SPACE_VARIABLE: &str = "QUORATE_END_NOSPACE";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a disarming or a failure. A put that is too large raises the alarm again each time.

@@ -8,13 +8,13 @@ use quorate_engine::apply::{Caller, Operation};
 use quorate_engine::log::MemberIds;
 use quorate_engine::raft::{FoundingMember, OpenedRestore, RestoredData};
 use quorate_engine::snapshot_file;
+use quorate_home::Stamp;
+use quorate_home::wal::Change;
 
 use super::ImportError;
+use super::etcd_data::{EtcdData, unapplied_error};
 use super::progress::Progress;
-use super::source::{Source, unapplied_error};
-use crate::home::Stamp;
 use crate::restore::{restored_cluster_id, state_of};
-use crate::wal::Change;
 
 /// With its default timings, etcd raises a lower TTL to this when it applies the grant of a lease.
 const MIN_TTL_SECONDS: i64 = 2;
@@ -22,7 +22,7 @@ const MIN_TTL_SECONDS: i64 = 2;
 /// Writes the store and the log into `dir`, and returns the revision and the cluster's ID. That is etcd's
 /// unless the data has to be the same as that of other members. This blocks the thread.
 pub(super) async fn convert(
-    source: &Source,
+    etcd: &EtcdData,
     dir: &Path,
     &Stamp { cluster, member, incarnation, .. }: &Stamp,
     peer_urls: Vec<String>,
@@ -30,13 +30,13 @@ pub(super) async fn convert(
 ) -> Result<(i64, ClusterId), ImportError> {
     let mut data = RestoredData::create(dir)?;
     let append = |record| data.append(record).map_err(ImportError::from);
-    let summary = snapshot_file::read_records(progress.track(&source.file, "copying"), append)?;
+    let summary = snapshot_file::read_records(progress.track(&etcd.file, "copying"), append)?;
     if summary.unknown_entries > 0 {
         let why = "its database has buckets that etcd 3.4 to 3.7 do not have";
         return Err(ImportError::unsuitable(why, "to leave them behind, move with a snapshot"));
     }
-    let (cluster, founders) = if source.has_peers() {
-        let listed = source.restored.iter().cloned();
+    let (cluster, founders) = if etcd.has_peers() {
+        let listed = etcd.restored.iter().cloned();
         let founders: Vec<_> =
             listed.map(|it| FoundingMember { id: it.id, peer_urls: it.peer_urls }).collect();
         (restored_cluster_id(&founders, summary.hash, summary.revision), founders)
@@ -46,7 +46,7 @@ pub(super) async fn convert(
     let ids = MemberIds { cluster, member, incarnation };
     let mut data = data.open(&state_of(&summary), ids, founders)?;
 
-    let (store, file) = (&data.state().kv, progress.track(&source.file, "comparing"));
+    let (store, file) = (&data.state().kv, progress.track(&etcd.file, "comparing"));
     let is_equal = match store.scan(summary.revision) {
         Ok(scan) => snapshot_file::has_same_history(file, summary.compacted, store, &scan)?,
         Err(_) => false,
@@ -56,13 +56,13 @@ pub(super) async fn convert(
         return Err(ImportError::new(ExitKind::Unknown, "the copy differs from it", fix));
     }
 
-    source.tail.for_each_change(|change| {
+    etcd.tail.for_each_change(|change| {
         progress.check_cancelled().map_err(snapshot_file::FileError::Io)?;
         apply(&mut data, change)
     })?;
     let revision = data.state().revision();
     // Clients such as Patroni refuse a lower term than the last one of the same cluster.
-    data.finish(source.term.saturating_add(1)).await?;
+    data.finish(etcd.term.saturating_add(1)).await?;
     Ok((revision, cluster))
 }
 

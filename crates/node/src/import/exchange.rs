@@ -3,7 +3,7 @@
 //! ```text
 //!                     member     member.etcd   .quorate-import/       log, store
 //! converted           etcd's     -             log, store, guard      -
-//! recorded            etcd's     guard         log, store             -
+//! marked              etcd's     guard         log, store             -
 //! exchanged (commit)  guard      etcd's        log, store             -
 //! finished            guard      etcd's        -                      imported
 //! ```
@@ -16,37 +16,31 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_cluster::ExitKind;
+use quorate_home::data::{Work, create_layout, has_guard, move_engine_files, write_guard};
+use quorate_home::files::{create_dirs, delete_dir, sync_dir, sync_tree};
+use quorate_home::wal::{self, WalError};
+use quorate_home::{HomeError, HomeLock, Layout, NodeHome, Stamp, io_error};
 use quorate_io::test_abort::abort_if_requested;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
 use super::ImportError;
-use crate::barrier::StartRefusal;
-use crate::home::{
-    HomeError, HomeLock, Layout, NodeHome, Stamp, create_dirs, has_guard, io_error,
-    move_engine_files, sync_dir, sync_tree, write_guard,
-};
-use crate::lone_founder;
-use crate::prepare::lock_data;
-use crate::record_file::RecordFile;
-use crate::wal::{self, WalError};
+use crate::refusal::StartRefusal;
+use crate::start::claim::lock_data;
+use crate::start::lone_founder;
 
-const DRAFT_DIR: &str = ".quorate-import";
 pub(super) const KEPT_DIR: &str = "member.etcd";
 
-/// Says that the draft is complete, and that it may have been committed.
+/// The content of the mark of [`Work::Import`], which says that the draft is complete,
+/// and that it may have been committed.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+struct Mark {
     /// Counts the imports whose files are still kept, from 1, and so names the directory of this one.
     number: u32,
 }
 
-impl RecordFile for Record {
-    const FILE_NAME: &'static str = ".quorate-import.json";
-}
-
-impl Record {
+impl Mark {
     fn kept_dir(self, data: &Path) -> PathBuf {
         match self.number {
             1 => data.join(KEPT_DIR),
@@ -61,20 +55,21 @@ impl Record {
     }
 }
 
-/// The directory to which the data is converted. It is deleted on drop, unless it was recorded.
+/// The directory to which the data is converted. It is deleted on drop, unless the mark is set.
 pub(super) struct Draft {
     dir: PathBuf,
-    is_recorded: bool,
+    is_marked: bool,
 }
 
 impl Draft {
     /// Creates a draft that has only the guard.
     pub(super) fn create(data: &Path, layout: Layout) -> Result<Draft, ImportError> {
-        let draft = Draft { dir: data.join(DRAFT_DIR), is_recorded: false };
-        layout.create(&draft.dir)?;
+        let draft = Draft { dir: Work::Import.draft_dir(data), is_marked: false };
+        create_layout(&draft.dir, layout)?;
         write_guard(&draft.dir)?;
+
         // It is better to learn this now than after the conversion.
-        let [one, other] = ["one", "other"].map(|it| draft.dir.join(it));
+        let [one, other] = ["one", "other"].map(|name| draft.dir.join(name));
         for dir in [&one, &other] {
             create_dirs(dir).map_err(io_error("create", dir))?;
         }
@@ -82,7 +77,9 @@ impl Draft {
             let why = format!("its file system cannot exchange two directories: {error}");
             ImportError::new(ExitKind::BadConfig, why, "move it to a local disk, or use a snapshot")
         })?;
-        remove_dir(&one).and_then(|()| remove_dir(&other))?;
+        delete_dir(&one)?;
+        delete_dir(&other)?;
+
         Ok(draft)
     }
 
@@ -101,18 +98,23 @@ impl Draft {
         let data = home.data_dir();
         home.clone().with_data(&self.dir).write_stamp_copy(lock, stamp, peer_urls)?;
         sync_tree(&self.dir).map_err(io_error("sync", &self.dir))?;
-        let mut record = Record { number: 1 };
-        while record.kept_dir(&data).symlink_metadata().is_ok() {
-            record.number += 1;
+
+        let mut mark = Mark { number: 1 };
+        while mark.kept_dir(&data).symlink_metadata().is_ok() {
+            mark.number += 1;
         }
-        self.is_recorded = true;
-        record.write(home)?;
-        let (member, kept) = (data.join("member"), record.kept_dir(&data));
+        self.is_marked = true;
+        Work::Import.set_mark(&data, &mark)?;
+
+        let member = data.join("member");
+        let kept = mark.kept_dir(&data);
         fs::rename(self.dir.join("member"), &kept).map_err(io_error("create", &kept))?;
         sync_dir(&data)?;
+
         abort_if_requested("import", "before");
         exchange(&member, &kept).map_err(io_error("move", &member))?;
         abort_if_requested("import", "after");
+
         finish(home, lock)?;
         Ok(kept)
     }
@@ -120,40 +122,45 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        if !self.is_recorded {
+        if !self.is_marked {
             // What is left is deleted at the next start.
-            let _ = remove_dir(&self.dir);
+            let _ = delete_dir(&self.dir);
         }
     }
 }
 
-/// Whether the data may be in the draft, where nothing but the next start looks for it.
-pub(crate) fn is_interrupted(home: &NodeHome) -> bool {
-    Record::exists(home)
-}
-
-/// Completes an import that was committed, and deletes the remains of one that was not, because etcd may
-/// have run since.
-pub(crate) fn finish_interrupted(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
+/// Completes an interrupted import that was committed. Deletes the remains of one that was not, because
+/// etcd may have run since.
+pub(crate) fn finish_or_drop(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
     let data = home.data_dir();
-    if !Record::exists(home) && !data.join(DRAFT_DIR).exists() {
-        return Ok(());
-    }
     lock_data(home, lock)?;
-    if let Some(record) = Record::read(home)? {
-        if record.is_committed(&data).map_err(|it| ImportError::from(it).0)? {
-            tracing::info!("completing the import of etcd's data");
-            return Ok(finish(home, lock)?);
-        }
-        remove_dir(&record.kept_dir(&data))?;
-        Record::remove(home)?;
+    let Some(mark) = Work::Import.read_mark::<Mark>(&data)? else { return Ok(()) };
+
+    let is_committed = mark.is_committed(&data).map_err(|error| ImportError::from(error).0)?;
+    if is_committed {
+        tracing::info!("completing the import of etcd's data");
+        return Ok(finish(home, lock)?);
     }
-    Ok(remove_dir(&data.join(DRAFT_DIR))?)
+
+    delete_dir(&mark.kept_dir(&data))?;
+    Ok(Work::Import.remove_mark(&data)?)
+}
+
+/// Deletes the draft of an import that was dropped, or interrupted before its mark was set.
+pub(crate) fn delete_abandoned_draft(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
+    let data = home.data_dir();
+    if Work::Import.draft_dir(&data).exists() {
+        lock_data(home, lock)?;
+        Work::Import.delete_draft(&data)?;
+    }
+    Ok(())
 }
 
 fn finish(home: &NodeHome, lock: &HomeLock) -> Result<(), HomeError> {
-    let (data, draft) = (home.data_dir(), home.data_dir().join(DRAFT_DIR));
+    let data = home.data_dir();
+    let draft = Work::Import.draft_dir(&data);
     sync_dir(&data)?;
+
     // Without its record, a restored member would serve at once, so that is moved first.
     for name in [super::RESTORED_RECORD_FILE, lone_founder::RECORD_FILE] {
         let record = draft.join(name);
@@ -162,27 +169,23 @@ fn finish(home: &NodeHome, lock: &HomeLock) -> Result<(), HomeError> {
             sync_dir(&data)?;
         }
     }
+
     // Data of the other layout may have left the copy of its stamp.
     if Layout::of(&data) == Layout::Member {
-        home.remove_top_stamp_copy()?;
+        home.remove_top_stamp_copy(lock)?;
     }
     move_engine_files(&draft, &data)?;
+
     // The home may have the stamp of the data that etcd's has replaced.
     if let Some(stamp) = home.read_stamp_in_data_dir()? {
         home.write_stamp(lock, &stamp)?;
     }
     home.clear_promise(lock)?;
-    remove_dir(&draft)?;
-    Record::remove(home)
+
+    Work::Import.delete_draft(&data)?;
+    Work::Import.remove_mark(&data)
 }
 
 fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
-}
-
-fn remove_dir(dir: &Path) -> Result<(), HomeError> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other.map_err(io_error("delete", dir)),
-    }
 }

@@ -2,7 +2,7 @@
 //! restored, in place (safety 57).
 //!
 //! ```text
-//! source     locks etcd's files, and refuses whatever could not be imported exactly
+//! etcd_data  locks etcd's files, and refuses whatever could not be imported exactly
 //! convert    writes the embedded engine's data as a draft: etcd's database, then the rest of its log
 //! exchange   swaps etcd's directory `member` with the guard, which commits the import, and moves the draft in
 //! restored   waits for the other members for which the same snapshot was restored
@@ -12,42 +12,42 @@
 //! an interrupted import begins anew.
 
 mod convert;
+mod etcd_data;
 mod exchange;
 mod progress;
 mod restored;
-mod source;
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::{DataOwner, ExitKind, with_causes};
+use quorate_cluster::{ClusterId, DataOwner, ExitKind, with_causes};
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::raft::StartError;
 use quorate_engine::snapshot_file::FileError;
+use quorate_home::data::{
+    ETCD_DATABASE, check_member_dir_movable, engine_dir, has_guard, log_dir, read_embedded_ids,
+};
+use quorate_home::wal::{self, WalError};
+use quorate_home::{HomeError, HomeLock, Layout, NodeHome, Stamp};
 use quorate_io::clock::Clock;
 
+use self::etcd_data::EtcdData;
 use self::exchange::Draft;
-pub(crate) use self::exchange::{finish_interrupted, is_interrupted};
+pub(crate) use self::exchange::{delete_abandoned_draft, finish_or_drop};
 use self::progress::Progress;
 pub(crate) use self::restored::{RESTORED_RECORD_FILE, wait_for_other_restores};
-use self::source::Source;
-pub(crate) use self::source::read_stored_revision;
-use crate::barrier::StartRefusal;
-use crate::data::{log_dir, read_embedded_ids};
-use crate::decide::Decision;
-use crate::home::{
-    ETCD_DATABASE, HomeError, HomeLock, NodeHome, Stamp, check_member_dir_movable, engine_dir,
-    has_guard,
-};
-use crate::prepare::{lock_data, new_stamp, other_peer_urls, refusal};
-use crate::quorum_answer::find_quorum_answer;
-use crate::run::{Engine, NodeRun};
+use crate::listen_urls;
+use crate::peers::address::{find_answering_url, is_reached_at};
+use crate::peers::other_peer_urls;
+use crate::peers::quorum_answer::find_quorum_answer;
+use crate::refusal::{StartRefusal, refusal};
+use crate::start::claim::{lock_data, new_stamp};
+use crate::start::decision::Decision;
+use crate::start::unverified_data::{DataOrigin, decide_with_unverified_data};
+use crate::start::{StartRequest, lone_founder};
 use crate::tls::NodeTls;
-use crate::unverified_data::{DataOrigin, decide_with_unverified_data};
 use crate::waiting::HealthPages;
-use crate::wal::{self, WalError};
-use crate::{listen_urls, lone_founder, peer_address};
 
 /// Why nothing was imported, and what to do.
 #[derive(Debug)]
@@ -126,14 +126,17 @@ impl From<StoreError> for ImportError {
 
 /// Imports etcd's data if the data directory has that, and none of the embedded engine.
 pub(crate) async fn import_if_due(
-    run: &NodeRun,
+    home: &NodeHome,
     lock: &HomeLock,
+    config: &NodeConfig,
+    request: StartRequest,
     tls: &NodeTls,
 ) -> Result<(), StartRefusal> {
-    let (home, config, data) = (&run.home, &run.config, run.home.data_dir());
-    if !matches!(run.engine, Engine::Embedded(_)) || !has_etcd_data(&data) {
+    let data = home.data_dir();
+    if !has_etcd_data(&data) {
         return Ok(());
     }
+
     if let Some(dir) = find_engine_dir(&data) {
         // With the data of both engines, the usual checks of a start name both revisions.
         if !matches!(read_embedded_ids(&data), Ok(None)) {
@@ -143,55 +146,72 @@ pub(crate) async fn import_if_due(
         let error = ImportError::unsuitable(why, "move it out of the data directory");
         return Err(error.into_refusal(&data));
     }
-    if run.is_managed() {
+    if request.is_managed(home) {
         let what = "--import-etcd is refused, because `quorate up` or the operator manages this node; \
                     leave it out, and move with a standby or a snapshot";
         return Err(refusal(ExitKind::BadConfig, what));
     }
+
+    // The start must not fail for a reason that could have been known before the commit.
     lock_data(home, lock)?;
     check_member_dir_movable(&data)
-        .map_err(|it| ImportError(refusal(ExitKind::BadConfig, it)).into_refusal(&data))?;
-    // The start must not fail for a reason that could have been known before the commit.
+        .map_err(|why| ImportError(refusal(ExitKind::BadConfig, why)).into_refusal(&data))?;
     listen_urls::check_ports_free(config)?;
-    let (began, dir) = (Clock.monotonic(), data.clone());
-    let source = run_blocking(move || Source::open(&dir)).await;
-    let source = source.map_err(|it| it.into_refusal(&data))?;
-    let peer_urls = source.peer_urls().unwrap_or(&config.initial_advertise_peer_urls).clone();
-    if !source.has_peers() && !peer_address::is_reached_at(config, &peer_urls) {
+
+    import(home, lock, config, request.layout, tls).await
+}
+
+/// A draft that has all of etcd's data, and is not committed yet.
+struct Converted {
+    draft: Draft,
+    /// Keeps etcd's database locked until the commit.
+    etcd: EtcdData,
+    revision: i64,
+    cluster: ClusterId,
+}
+
+async fn import(
+    home: &NodeHome,
+    lock: &HomeLock,
+    config: &NodeConfig,
+    layout: Layout,
+    tls: &NodeTls,
+) -> Result<(), StartRefusal> {
+    let began = Clock.monotonic();
+    let data = home.data_dir();
+    let refuse = |error: ImportError| error.into_refusal(&data);
+
+    let dir = data.clone();
+    let etcd = run_blocking(move || EtcdData::open(&dir)).await.map_err(refuse)?;
+    let peer_urls = etcd.peer_urls().unwrap_or(&config.initial_advertise_peer_urls).clone();
+    if !etcd.has_peers() && !is_reached_at(config, &peer_urls) {
         tracing::warn!(
             "the member list has the peer URL {}; before you add a member, run: etcdctl member update {} \
              --peer-urls={}",
             peer_urls.join(","),
-            source.ids.member,
+            etcd.ids.member,
             config.initial_advertise_peer_urls.join(",")
         );
     }
-    let checked = check_address(&source, &peer_urls, config, tls).await;
-    checked.and_then(|()| check_room(home, &source)).map_err(|it| it.into_refusal(&data))?;
+    check_address(&etcd, &peer_urls, config, tls).await.map_err(refuse)?;
+    check_room(home, &etcd).map_err(refuse)?;
 
-    let stamp = new_stamp(source.ids.cluster, source.ids.member, None)?;
+    let stamp = new_stamp(etcd.ids.cluster, etcd.ids.member, None)?;
     tracing::info!(member = %stamp.member, "importing etcd's data");
     let pages = HealthPages::open(config, &tls.clients, "the node imports etcd's data");
-    let (progress, _cancel_on_drop) = Progress::new(source.database.database_bytes);
-    let (dir, urls, runtime) = (data.clone(), peer_urls.clone(), tokio::runtime::Handle::current());
-    let layout = run.request.layout;
-    // The commit is not on that thread, so that a node which is asked to stop never commits.
-    let converted = run_blocking(move || {
-        let draft = Draft::create(&dir, layout)?;
-        let dir = engine_dir(draft.dir());
-        let converted = convert::convert(&source, &dir, &stamp, urls, &progress);
-        Ok((runtime.block_on(converted)?, draft, source))
-    })
-    .await;
+    let converted = write_draft(etcd, data.clone(), layout, stamp, peer_urls.clone()).await;
     pages.close().await;
-    let ((revision, cluster), draft, source) = converted.map_err(|it| it.into_refusal(&data))?;
+    let Converted { draft, etcd, revision, cluster } = converted.map_err(refuse)?;
+
     let stamp = Stamp::new(cluster, stamp.member, stamp.incarnation, None);
     let drafted = home.clone().with_data(draft.dir());
-    if source.has_peers() {
-        restored::record_members(&drafted, cluster, &source.restored)?;
-    } else if !source.restored.is_empty() {
+    if etcd.has_peers() {
+        restored::record_members(&drafted, cluster, &etcd.restored)?;
+    } else if !etcd.restored.is_empty() {
         lone_founder::record_restore(&drafted, config, &stamp)?;
     }
+
+    // The commit is not on the thread that converts, so that a node which is asked to stop never commits.
     let kept = draft.commit(home, lock, &stamp, &peer_urls)?;
     tracing::info!(
         %cluster,
@@ -204,6 +224,27 @@ pub(crate) async fn import_if_due(
     Ok(())
 }
 
+/// Converts the data on another thread, which gives up when this future is dropped.
+async fn write_draft(
+    etcd: EtcdData,
+    data: PathBuf,
+    layout: Layout,
+    stamp: Stamp,
+    peer_urls: Vec<String>,
+) -> Result<Converted, ImportError> {
+    let (progress, _cancel_on_drop) = Progress::new(etcd.database.database_bytes);
+    let runtime = tokio::runtime::Handle::current();
+
+    run_blocking(move || {
+        let draft = Draft::create(&data, layout)?;
+        let dir = engine_dir(draft.dir());
+        let (revision, cluster) =
+            runtime.block_on(convert::convert(&etcd, &dir, &stamp, peer_urls, &progress))?;
+        Ok(Converted { draft, etcd, revision, cluster })
+    })
+    .await
+}
+
 /// A directory that cannot be listed is reported by the usual checks of a start.
 fn has_etcd_data(data: &Path) -> bool {
     // An etcd that the guard has stopped leaves an empty database.
@@ -212,15 +253,18 @@ fn has_etcd_data(data: &Path) -> bool {
 }
 
 fn find_engine_dir(data: &Path) -> Option<PathBuf> {
-    [log_dir(data), engine_dir(data).join("store")].into_iter().find(|it| it.exists())
+    [log_dir(data), engine_dir(data).join("store")].into_iter().find(|dir| dir.exists())
 }
 
 /// Refuses to bootstrap an empty cluster while somebody puts the files back that an import has kept. It would
 /// have the IDs of the former one.
-pub(crate) fn check_no_way_back_is_under_way(run: &NodeRun) -> Result<(), StartRefusal> {
-    let data = run.home.data_dir();
+pub(crate) fn check_no_way_back_is_under_way(
+    home: &NodeHome,
+    config: &NodeConfig,
+) -> Result<(), StartRefusal> {
+    let data = home.data_dir();
     let kept = data.join(exchange::KEPT_DIR);
-    let is_new = run.config.initial_cluster_state == InitialState::New;
+    let is_new = config.initial_cluster_state == InitialState::New;
     if !is_new || !kept.exists() || has_etcd_data(&data) || find_engine_dir(&data).is_some() {
         return Ok(());
     }
@@ -236,40 +280,42 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImportError> + Send + 'static,
 ) -> Result<T, ImportError> {
     let result = tokio::task::spawn_blocking(work).await;
-    result.map_err(|it| ImportError(refusal(ExitKind::Unknown, it.to_string())))?
+    result.map_err(|panic| ImportError(refusal(ExitKind::Unknown, panic.to_string())))?
 }
 
 /// Refuses data of a member that runs elsewhere, or that is older than the cluster which the settings name.
 async fn check_address(
-    source: &Source,
+    etcd: &EtcdData,
     peer_urls: &[String],
     config: &NodeConfig,
     tls: &NodeTls,
 ) -> Result<(), ImportError> {
     let advertised = &config.initial_advertise_peer_urls;
-    if source.has_peers() && !peer_address::is_reached_at(config, peer_urls) {
+    if etcd.has_peers() && !is_reached_at(config, peer_urls) {
         let (theirs, own) = (peer_urls.join(","), advertised.join(","));
         let why = format!("it was restored for the member at {theirs}, and this one is at {own}");
         let fix = "restore the snapshot on each host, with its own --name and peer URL";
         return Err(ImportError::unsuitable(why, fix));
     }
-    let listed = source.restored.iter().filter(|it| it.id != source.ids.member);
+
+    let listed = etcd.restored.iter().filter(|member| member.id != etcd.ids.member);
     let peers: Vec<_> =
-        listed.flat_map(|it| it.peer_urls.clone()).chain(other_peer_urls(config)).collect();
+        listed.flat_map(|member| member.peer_urls.clone()).chain(other_peer_urls(config)).collect();
     if let Some(live) = find_quorum_answer(&peers, tls).await {
         let why = format!("the other members serve as cluster {}", live.cluster);
-        let fix = if source.has_peers() {
+        let fix = if etcd.has_peers() {
             restored::WAYS_OUT
         } else {
             "to begin anew from this data, stop them first"
         };
         return Err(ImportError::unsuitable(why, fix));
     }
+
     let origin = DataOrigin {
-        owner: DataOwner { cluster: source.ids.cluster, member: source.ids.member, founding: None },
+        owner: DataOwner { cluster: etcd.ids.cluster, member: etcd.ids.member, founding: None },
         peer_urls: peer_urls.to_owned(),
-        is_at_own_address: peer_address::is_reached_at(config, peer_urls),
-        answering_url: peer_address::find_answering_url(peer_urls, advertised).await,
+        is_at_own_address: is_reached_at(config, peer_urls),
+        answering_url: find_answering_url(peer_urls, advertised).await,
         is_trusted: false,
         is_only_member: true,
     };
@@ -279,8 +325,8 @@ async fn check_address(
     }
 }
 
-fn check_room(home: &NodeHome, source: &Source) -> Result<(), ImportError> {
-    let (free, needed) = (home.free_bytes()?, source.needed_bytes());
+fn check_room(home: &NodeHome, etcd: &EtcdData) -> Result<(), ImportError> {
+    let (free, needed) = (home.free_bytes()?, etcd.needed_bytes());
     if free >= needed {
         return Ok(());
     }

@@ -9,14 +9,13 @@ use std::path::PathBuf;
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{ClusterId, ExitKind, FoundingId, NodePhase};
+use quorate_home::wal::RestoredMember;
+use quorate_home::{HomeError, NodeHome, RecordFile};
 use serde::{Deserialize, Serialize};
 
-use crate::barrier::{self, FoundingPlan, StartRefusal};
-use crate::home::{HomeError, NodeHome};
-use crate::prepare::refusal;
-use crate::record_file::RecordFile;
+use crate::refusal::{StartRefusal, refusal};
+use crate::start::barrier::{self, FoundingPlan};
 use crate::tls::NodeTls;
-use crate::wal::RestoredMember;
 
 pub(crate) const RESTORED_RECORD_FILE: &str = ".quorate-restored.json";
 

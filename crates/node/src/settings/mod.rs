@@ -5,16 +5,20 @@
 //! flag wins with a warning, because the usual instructions for setting up etcd say so.
 
 mod config_file;
+pub(crate) mod discovery;
 mod validate;
 
 use std::path::Path;
 
 use quorate_cluster::render::{NodeConfig, RenderError, env_name, env_settings, flag_settings};
+use quorate_home::data;
 
 use self::config_file::ConfigFile;
-pub(super) use self::validate::SettingFault;
-use super::data;
-use super::discovery::Discovery;
+pub use self::discovery::Discovery;
+use self::validate::SettingFault;
+
+/// With `false`, a member under the name `etcd` leaves its alarm to a person, as etcd does.
+pub const END_NO_SPACE_VARIABLE: &str = "QUORATE_END_NOSPACE";
 
 /// A configuration, with warnings about how it was given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

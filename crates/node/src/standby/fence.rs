@@ -9,11 +9,11 @@ use quorate_engine::apply::{MOVE_FORMAT, State};
 use quorate_engine::replica::Replica;
 
 use super::job::Job;
-use super::source::{Answer, Source, SourceMember};
+use super::source::{Answer, SourceCluster, SourceMember};
 use super::{Failure, Result, fail};
 
 impl Job {
-    pub(super) async fn supervise(&self, source: &Source) -> Result {
+    pub(super) async fn supervise(&self, source: &SourceCluster) -> Result {
         // This needs no source, and ends the hold on the clients.
         if let Ok(_no_switch) = self.switch.try_lock() {
             self.abort().await?;

@@ -15,7 +15,7 @@ use quorate_io::clock::{Clock, Moment};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 use tokio::time::sleep;
 
-use super::source::Source;
+use super::source::SourceCluster;
 use super::upkeep::Compactions;
 use super::{Failure, Result, Standby, TICK, fail};
 
@@ -25,7 +25,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Job {
     pub(super) node: RaftNode,
-    pub(super) source: Option<Arc<Source>>,
+    pub(super) source: Option<Arc<SourceCluster>>,
     pub(super) home: PathBuf,
     term: u64,
     pub(super) progress: Mutex<Progress>,

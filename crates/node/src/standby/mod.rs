@@ -42,7 +42,7 @@ use quorate_engine::apply::Operation;
 use quorate_engine::apply::moves::{Drained, MoveOperation, MoveState, MoveStep, Phase};
 use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
-use source::Source;
+use source::SourceCluster;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -71,7 +71,7 @@ fn fail<T>(text: impl Into<String>) -> Result<T> {
 pub(crate) struct Standby {
     node: RaftNode,
     /// `None` without `spec.standby`.
-    source: Option<Arc<Source>>,
+    source: Option<Arc<SourceCluster>>,
     /// The node's home, which has room for the source's snapshot.
     home: PathBuf,
     is_ready: AtomicBool,
@@ -91,7 +91,7 @@ impl Standby {
     ) -> Arc<Standby> {
         let standby = Standby {
             node,
-            source: options.map(|it| Arc::new(Source::new(it))),
+            source: options.map(|it| Arc::new(SourceCluster::new(it))),
             home,
             is_ready: AtomicBool::new(false),
             treatment: watch::Sender::new(Treatment::Hold),
@@ -212,7 +212,7 @@ impl Standby {
     }
 
     /// Keeps the relay's choice of members up to date. On the leader, the job does that.
-    async fn survey_regularly(&self, source: &Source) {
+    async fn survey_regularly(&self, source: &SourceCluster) {
         loop {
             if *self.treatment.borrow() == Treatment::Relay && self.job.lock().strong_count() == 0 {
                 source.survey(&self.node).await;

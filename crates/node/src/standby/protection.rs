@@ -13,7 +13,7 @@ use quorate_engine::apply::moves::MoveState;
 use tokio::time::sleep;
 
 use super::job::Job;
-use super::source::{Source, SourceMember};
+use super::source::{SourceCluster, SourceMember};
 use super::{Result, Standby, TICK, fail};
 use crate::listen_urls;
 
@@ -75,7 +75,7 @@ enum Gap {
     Peers,
 }
 
-impl Source {
+impl SourceCluster {
     /// Until the source has answered, its credentials are the evidence, so that a restart opens nothing.
     pub(super) fn requires_certificates(&self) -> bool {
         self.protection.lock().map_or(self.presumes_certificates, |it| it.requires_certificates)
@@ -138,7 +138,7 @@ impl Source {
 
 impl Standby {
     /// Every member does this for itself, because each has ports to guard.
-    pub(super) async fn examine_regularly(&self, source: &Source) {
+    pub(super) async fn examine_regularly(&self, source: &SourceCluster) {
         loop {
             let mut pause = 2 * TICK;
             if self.state().is_standby() {

@@ -11,13 +11,13 @@ use quorate_engine::apply::moves::MoveState;
 use quorate_io::tls::{find_rejection, read_hosts, split_url};
 
 use super::Standby;
-use super::source::{Source, SourceMember};
+use super::source::{SourceCluster, SourceMember};
 use crate::listen_urls::is_https;
 
 /// Most certificates have these names, and clients on other machines cannot dial them.
 const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-impl Source {
+impl SourceCluster {
     /// Tries the standby's names on a member of the source, and returns the fault if it is known
     /// that none fits.
     pub(super) async fn compare_names(&self, member: &SourceMember) -> Option<Fault> {

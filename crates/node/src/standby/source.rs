@@ -20,7 +20,8 @@ use crate::listen_urls::is_https;
 /// A member reads all its data before it returns the first piece of a snapshot.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(super) struct Source {
+/// The cluster that a standby follows.
+pub(super) struct SourceCluster {
     pub(super) options: StandbyOptions,
     client: Mutex<Option<(CredentialFiles, Client)>>,
     /// What each endpoint has last answered.
@@ -95,9 +96,9 @@ impl Answer {
     }
 }
 
-impl Source {
-    pub(super) fn new(options: StandbyOptions) -> Source {
-        Source {
+impl SourceCluster {
+    pub(super) fn new(options: StandbyOptions) -> SourceCluster {
+        SourceCluster {
             presumes_certificates: options.has_certificate()
                 && options.endpoints.iter().any(|it| is_https(it)),
             protection: Mutex::default(),

@@ -11,7 +11,7 @@ use quorate_engine::snapshot_file::{Summary, has_same_history};
 use quorate_io::clock::{Clock, Moment};
 
 use super::job::Job;
-use super::source::{Source, SourceMember};
+use super::source::{SourceCluster, SourceMember};
 use super::{Result, fail};
 
 /// How much later than the source the standby compacts. An idle watch hears of progress only every ten minutes,
@@ -23,7 +23,7 @@ const COMPACTION_DELAY: Duration = Duration::from_mins(30);
 pub(super) struct Compactions(VecDeque<(Moment, i64)>);
 
 impl Job {
-    pub(super) async fn keep_up(&self, source: &Source, member: &SourceMember) -> Result {
+    pub(super) async fn keep_up(&self, source: &SourceCluster, member: &SourceMember) -> Result {
         let streams = self.count_other_streams(&source.serving_members()).await.ok();
         self.progress.lock().source_streams = streams.map(|it| it.0);
         self.sync_users(member).await?;

@@ -6,18 +6,18 @@
 mod settings;
 
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::TlsReport;
+use quorate_home::data::EngineKind;
 use quorate_io::tls::{ServerTrust, Tls, TlsError, TlsSettings};
 use tokio::task::JoinSet;
 
 use self::settings::PortSettings;
 pub use self::settings::check_settings;
-use super::data::EngineKind;
-use super::prepare::PEER_TIMEOUT;
 
 /// The directory in a node's home that has its self-signed certificates.
 const SELF_SIGNED_DIR: &str = "auto-tls";
@@ -98,8 +98,8 @@ impl NodeTls {
     }
 
     /// A client for the client ports of other members.
-    pub(super) fn client(&self) -> Client {
-        Client::with_tls(PEER_TIMEOUT, self.calls.clone())
+    pub(super) fn client(&self, timeout: Duration) -> Client {
+        Client::with_tls(timeout, self.calls.clone())
     }
 
     /// A client for the peer ports of other members.

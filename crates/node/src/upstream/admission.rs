@@ -6,13 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
+use quorate_home::{NodeHome, RecordFile};
 use serde::{Deserialize, Serialize};
 
 use super::v2_requests::{self, Peers};
-use crate::barrier::StartRefusal;
-use crate::home::NodeHome;
-use crate::prepare::{PEER_TIMEOUT, refusal};
-use crate::record_file::RecordFile;
+use crate::peers::PEER_TIMEOUT;
+use crate::refusal::{StartRefusal, refusal};
 
 /// etcd's leader decides on the cluster version at intervals of 4 s (`monitorVersionInterval`).
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,12 +9,12 @@ use std::process::Stdio;
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{EtcdRelease, ExitKind};
+use quorate_home::NodeHome;
 use tokio::process::{Child, Command};
 
 use super::messages::{EtcdVersion, OLDEST_VERSION, default_flags};
-use crate::barrier::StartRefusal;
-use crate::home::NodeHome;
 use crate::notify;
+use crate::refusal::StartRefusal;
 
 /// Directories that are searched for a program that is not on the `PATH`. Container images of etcd
 /// have its binary in one of these.
@@ -124,7 +124,7 @@ impl EtcdBinary {
             super::plain_text::go_processors(self.version(), &config.listen_client_urls);
         command.envs(processors.map(|it| ("GOMAXPROCS", it.to_string())));
         // The program may be Quorate under the name `etcd`, and the upkeep is then the reconciler's.
-        command.env(crate::embedded::END_NO_SPACE_VARIABLE, "false");
+        command.env(crate::settings::END_NO_SPACE_VARIABLE, "false");
         // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate
         // node` receives it and sends SIGTERM to etcd once.
         command.process_group(0);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
-use crate::prepare::PEER_TIMEOUT;
+use crate::peers::PEER_TIMEOUT;
 use crate::tls::NodeTls;
 
 /// The task that commits an empty entry; `None` if none was needed so far.
@@ -40,7 +40,7 @@ async fn commit_empty_entry(peers: Vec<String>, tls: NodeTls) {
     let endpoints: BTreeSet<_> =
         lists.flat_map(|it| it.members).flat_map(|it| it.client_urls).collect();
     let endpoints: Vec<_> = endpoints.into_iter().collect();
-    match tls.client().commit_empty_entry(&endpoints).await {
+    match tls.client(PEER_TIMEOUT).commit_empty_entry(&endpoints).await {
         Ok(()) => tracing::info!(
             "the engine waits for an entry after its snapshot; the cluster was given an empty one"
         ),

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{EtcdFindings, EtcdVersion, MemberId, Role, V2Api, Vote};
+use quorate_home::NodeHome;
+use quorate_home::wal::{LogSummary, RaftRole};
 use tokio::sync::watch;
 
-use crate::home::NodeHome;
-use crate::prepare::PEER_TIMEOUT;
+use crate::peers::PEER_TIMEOUT;
 use crate::tls::NodeTls;
-use crate::wal::{LogSummary, RaftRole};
 
 /// The setting that turns etcd's v2 API on.
 pub const ENABLE_V2: &str = "enable-v2";

@@ -3,8 +3,9 @@
 //! If the peers of an etcd refuse its connections, it goes on running but never becomes ready, and
 //! only its log says why.
 
+use quorate_home::LogFile;
+
 use super::messages::{CLUSTER_ID_MISMATCH, OWN_PROPOSAL_REFUSED, SERVING_MESSAGES};
-use crate::home::LogFile;
 
 /// How many bytes of the log are read at a time.
 const MAX_READ_BYTES: u64 = 1 << 20;
@@ -63,8 +64,9 @@ mod tests {
     use std::fs::File;
     use std::io::Write;
 
+    use quorate_home::NodeHome;
+
     use super::*;
-    use crate::home::NodeHome;
 
     #[test]
     fn repeated_refusals_by_peers_are_reported_until_the_engine_serves() {

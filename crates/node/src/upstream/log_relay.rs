@@ -3,9 +3,8 @@
 
 use std::io::{Write, stderr};
 
+use quorate_home::LogFile;
 use tokio::task::{JoinHandle, spawn_blocking};
-
-use crate::home::LogFile;
 
 /// How many bytes of the log are read at a time.
 const MAX_READ_BYTES: u64 = 256 << 10;

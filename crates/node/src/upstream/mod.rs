@@ -22,7 +22,9 @@ use log_monitor::LogMonitor;
 use log_relay::LogRelay;
 use messages::EtcdVersion;
 use quorate_cluster::render::NodeConfig;
-use quorate_cluster::{EtcdFindings, EtcdRelease, Exit, ExitKind, V2Api};
+use quorate_cluster::{EtcdFindings, EtcdRelease, Exit, ExitKind, NodePhase, V2Api};
+use quorate_home::data::DataWatch;
+use quorate_home::{ProcessRef, first_start, wal};
 use quorate_io::clock::Clock;
 use quorate_io::sockets;
 use rustix::process::Signal;
@@ -30,14 +32,13 @@ use tokio::process::Child;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::barrier::StartRefusal;
-use crate::data::DataWatch;
-use crate::home::{NodePhase, ProcessRef};
+use crate::listen_urls;
 use crate::node_process::{NodeProcess, clean_exit, wait_for_stop};
-use crate::notify::ReadinessSocket;
-use crate::prepare::other_peer_urls;
+use crate::notify::{self, ReadinessSocket};
+use crate::peers::other_peer_urls;
+use crate::peers::saved_urls::save_changed_peer_urls;
+use crate::refusal::StartRefusal;
 use crate::tls::NodeTls;
-use crate::{listen_urls, notify, peer_address, wal};
 
 /// How often the data directory and the log are checked.
 const DATA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,7 +97,7 @@ impl NodeProcess {
         // This is done before the start, because etcd writes its log at once, even if this process
         // is killed.
         self.home.clear_promise(&self.lock)?;
-        self.home.mark_first_start(&self.lock)?;
+        first_start::mark(&self.home, &self.lock)?;
         let socket = ReadinessSocket::open(self.home.dir());
         let child = engine.start(&self.home, config, socket.as_ref().map(|it| &*it.path))?;
         self.state.engine = child.id().and_then(|pid| ProcessRef::of(pid).ok());
@@ -145,7 +146,7 @@ impl NodeProcess {
             let was_ready = is_ready;
             tokio::select! {
                 status = child.wait() => {
-                    self.home.unmark_first_start_if_log_exists(&self.lock)?;
+                    first_start::unmark_if_log_exists(&self.home, &self.lock)?;
                     self.state.data_gone |= data.is_gone();
                     relay.finish(&self.log).await;
                     let status = status.map_err(|e| StartRefusal {
@@ -159,7 +160,7 @@ impl NodeProcess {
                 }
                 () = &mut ready, if !is_ready => {
                     is_ready = true;
-                    self.home.unmark_first_start_if_log_exists(&self.lock)?;
+                    first_start::unmark_if_log_exists(&self.home, &self.lock)?;
                 }
                 is_refused = &mut plain_text_check, if !is_plain_text_checked && !stop_requested => {
                     (tls.refuses_plain_text, is_plain_text_checked) = (is_refused, true);
@@ -172,13 +173,13 @@ impl NodeProcess {
                     }
                 }
                 _ = peer_urls_check.tick(), if is_ready && !stop_requested => {
-                    peer_address::save_changed_peer_urls(&self.home, &self.lock, config, &tls).await;
+                    save_changed_peer_urls(&self.home, &self.lock, config, &tls).await;
                 }
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data).await;
                     self.publish_tls(&tls).await;
                     self.publish_findings(findings.as_ref().map(|it| *it.borrow()));
-                    self.home.unmark_first_start_if_log_exists(&self.lock)?;
+                    first_start::unmark_if_log_exists(&self.home, &self.lock)?;
                     self.report_complaint(monitor.check_for_complaint(&self.log));
                     is_ready |= monitor.serves();
                     if !is_ready && !stop_requested {

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::home::ETCD_DATABASE;
+use quorate_home::data::ETCD_DATABASE;
 
 /// Until etcd's next raft snapshot, which is thousands of entries away, its log makes up for the former file.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

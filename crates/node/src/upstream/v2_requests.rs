@@ -10,12 +10,12 @@ use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, Member, MemberId};
+use quorate_home::NodeHome;
 
 use super::admission::served_release;
 use super::findings::read_summary;
-use crate::barrier::StartRefusal;
-use crate::home::NodeHome;
-use crate::prepare::{PEER_TIMEOUT, refusal};
+use crate::peers::PEER_TIMEOUT;
+use crate::refusal::{StartRefusal, refusal};
 
 const REMEDY: &str = "go back to 3.5, set spec.options.snapshotCount to 1 and the setting enable-v2 \
                       to false, and upgrade once all members have restarted with these";

@@ -431,7 +431,7 @@ impl World {
         true
     }
 
-    /// What `quorate node` decides (crates/node/src/decide.rs is the real table).
+    /// What `quorate node` decides (crates/node/src/start/decide.rs is the real table).
     fn prepare(&mut self, i: usize, expect: Who, replaces: Option<Who>) -> bool {
         let has_quorum = self.has_quorum();
         let node = self.nodes[i];

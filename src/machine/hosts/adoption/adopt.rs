@@ -6,9 +6,9 @@
 
 use quorate_agent::systemd::systemctl;
 use quorate_cluster::{Disk, Founding, Incarnation, NodeName, Timestamp, render};
+use quorate_home::data::read_ids;
+use quorate_home::{Service, ServiceState, Stamp};
 use quorate_io::clock::Clock;
-use quorate_node::data::read_ids;
-use quorate_node::home::{Service, ServiceState, Stamp};
 use quorate_reconcile::test_abort::abort_if_requested;
 
 use super::{RunningEtcd, blocking_drop_in, write_system_file};

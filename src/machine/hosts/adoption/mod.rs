@@ -24,7 +24,8 @@ mod running_etcd;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use quorate_node::home::{HomeError, write_text};
+use quorate_home::HomeError;
+use quorate_home::files::write_text;
 
 pub(crate) use self::kubeadm::KubeadmMove;
 pub use self::running_etcd::{RunningEtcd, find_etcd_processes};

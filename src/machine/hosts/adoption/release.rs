@@ -9,9 +9,8 @@ use quorate_agent::systemd::{read_property, systemctl};
 use quorate_cluster::render::{self, InitialState, NodeConfig, released};
 use quorate_cluster::spec::is_tls_setting;
 use quorate_cluster::{Disk, NodeName};
-use quorate_node::home::{
-    Service, ServiceConfigFile, ServiceFormat, ServiceState, User, replace_file,
-};
+use quorate_home::files::replace_file;
+use quorate_home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, User};
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, extra_urls, socket_address};
 use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::upstream::{EtcdBinary, admission, findings};

@@ -5,7 +5,7 @@ use quorate_agent::finding::Finding;
 use quorate_agent::home::{ClusterHome, is_host_home};
 use quorate_agent::install::DEFAULT_USER;
 use quorate_cluster::render;
-use quorate_node::home::User;
+use quorate_home::User;
 
 use super::{Installation, files};
 use crate::machine::hosts::HostSpec;

@@ -13,8 +13,9 @@ use quorate_agent::paths::CLUSTER_FILE;
 use quorate_agent::port::AGENT_PORT;
 use quorate_agent::{RunError, cluster_file};
 use quorate_cluster::render;
+use quorate_home::NodeHome;
+use quorate_home::data::engine_dir;
 use quorate_io::sockets::{check_free, describe_listen_error, find_listening_process};
-use quorate_node::home::{NodeHome, engine_dir};
 use quorate_node::listen_urls::{self, HTTP_URLS_SETTING, METRICS_URLS_SETTING};
 use quorate_node::upstream::EtcdBinary;
 

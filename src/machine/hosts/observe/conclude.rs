@@ -16,7 +16,7 @@ use quorate_cluster::{
     ClusterRecord, DataOwner, Disk, Exit, Health, MemberId, NodeName, Observed, ObservedNode,
     Process, Role, Timestamp, Wanted, founding_member_id,
 };
-use quorate_node::home::ServiceState;
+use quorate_home::ServiceState;
 use quorate_reconcile::history::{ObservationHistory, Readings};
 use quorate_reconcile::rollout::RolloutReadings;
 

@@ -15,8 +15,8 @@ use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
     ClusterRecord, Defaults, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
 };
+use quorate_home::ProcessRef;
 use quorate_io::clock::Clock;
-use quorate_node::home::ProcessRef;
 use quorate_plan::authority::Authority;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::membership::record_cluster_id;

@@ -2,7 +2,7 @@
 
 use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Fault, HostId, NodeName, Observed, Process};
-use quorate_node::home::ServiceState;
+use quorate_home::ServiceState;
 use quorate_plan::report::hosts::HostFault;
 use serde::Serialize;
 

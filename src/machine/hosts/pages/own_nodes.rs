@@ -6,8 +6,8 @@ use quorate_agent::home::{ClusterHome, ClusterHomeError, read_config};
 use quorate_agent::network::{host_of, is_local};
 use quorate_cluster::rollout::Program;
 use quorate_cluster::{Disk, EtcdFindings, MemberId, NodeName, Process, Vote, Wanted};
+use quorate_home::{NodeHome, ServiceState, User};
 use quorate_io::clock::Clock;
-use quorate_node::home::{NodeHome, ServiceState, User};
 use quorate_reconcile::history::ObservationHistory;
 
 use super::page::{AgedExit, NodePage, StartSettings};

@@ -14,7 +14,7 @@ use quorate_cluster::{
     DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId,
     LedgerReason, MemberId, NodeName, Process,
 };
-use quorate_node::home::ServiceState;
+use quorate_home::ServiceState;
 use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
 

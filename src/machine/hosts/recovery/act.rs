@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use quorate_agent::home::ClusterHome;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{ClusterRecord, FoundingId, NodeName, with_causes};
-use quorate_node::home::{HomeError, ProcessRef, read_json, write_json};
+use quorate_home::files::{read_json, write_json};
+use quorate_home::{HomeError, ProcessRef, aside};
+use quorate_node::recovery::switch_to_cluster;
 use quorate_reconcile::test_abort::abort_if_requested;
 use serde::{Deserialize, Serialize};
 
@@ -253,8 +255,8 @@ impl HostAgent {
         let cluster = new.founding.cluster.unwrap_or_else(|| new.founding.cluster_id());
         for node in self.nodes_with_homes(new.founding.nodes.keys())? {
             let (home, lock) = self.lock_node(&node)?;
-            home.switch_to_cluster(&lock, cluster)?;
-            home.keep_set_asides()?;
+            switch_to_cluster(&home, &lock, cluster)?;
+            aside::keep_all(&home)?;
         }
         abort_if_requested("recover", "after");
         let source = new.recoveries.last().map(|it| format!(" on {}", it.node));

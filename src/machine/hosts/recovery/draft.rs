@@ -10,7 +10,8 @@ use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::render::node_config;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName, with_causes};
-use quorate_node::{DraftRequest, requires_certificates};
+use quorate_node::recovery::{DraftRequest, delete_draft, restore_draft, write_draft};
+use quorate_node::restore::founding::requires_certificates;
 use quorate_plan::recovery::{SnapshotOrigin, revision_bump};
 
 use super::logs::read_own_logs;
@@ -48,7 +49,7 @@ impl HostAgent {
         let (id, cluster) = (self.draw_founding_id()?, ClusterId(getrandom::u64()?));
         // The page has to be served while the files are copied.
         let runtime = tokio::runtime::Handle::current();
-        let write = move || runtime.block_on(home.write_recovery_draft(&lock, cluster, id));
+        let write = move || runtime.block_on(write_draft(&home, &lock, cluster, id));
         tokio::task::spawn_blocking(write).await??;
         Ok(Draft { id, cluster })
     }
@@ -129,7 +130,7 @@ impl HostAgent {
         };
         // The page has to be served meanwhile.
         let runtime = tokio::runtime::Handle::current();
-        let restore = move || runtime.block_on(home.restore_recovery_draft(&lock, &request));
+        let restore = move || runtime.block_on(restore_draft(&home, &lock, &request));
         let restored = tokio::task::spawn_blocking(restore).await?;
         Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.to_string()))? })
     }
@@ -176,7 +177,7 @@ impl HostAgent {
         let (home, wanted) = (&self.observer.home, &self.observer.spec().wanted);
         if self.observer.host.switching_to.is_none() {
             for node in self.nodes_with_homes(wanted.nodes.keys()).unwrap_or_default() {
-                let _ = home.node_home(&node).delete_recovery_draft();
+                let _ = delete_draft(&home.node_home(&node));
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_cluster::{NodeLog, NodeName};
-use quorate_node::home::NodeHome;
+use quorate_home::NodeHome;
 
 use crate::machine::hosts::pages::agent_client::AgentClient;
 

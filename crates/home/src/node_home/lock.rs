@@ -1,0 +1,268 @@
+//! The node's lock, which is held as long as any process of the node runs.
+//!
+//! It is a `flock`, which belongs to an open file and not to a process. The engine inherits the
+//! file descriptor, so if `quorate node` is killed, the lock is held until its engine ends too
+//! (safety 13).
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_io::clock::Clock;
+use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
+
+use super::NodeHome;
+use crate::data::{ETCD_DATABASE, engine_dir};
+use crate::error::{HomeError, io_error};
+use crate::process::ProcessRef;
+
+/// A process that ends releases its locks one after the other, so those of its data may outlast that of its
+/// home. On a busy machine, this is the time that they get.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The lock of a node's home. Functions that change the home take it as a parameter, as a proof
+/// that it is held.
+#[derive(Debug)]
+pub struct HomeLock {
+    /// The data directory, opened and locked; `None` until [`HomeLock::lock_data`] has locked it. It is
+    /// dropped first, because whoever finds the home's lock free goes on to lock the data.
+    data: Mutex<Option<File>>,
+    file: File,
+}
+
+impl HomeLock {
+    /// The locked file, for a child that works under this lock. The child locks the data itself.
+    pub(crate) fn lend(&self) -> io::Result<File> {
+        *self.data.lock() = None;
+        self.file.try_clone()
+    }
+
+    /// The lock that the parent has lent.
+    pub(crate) fn borrowed(file: File) -> HomeLock {
+        HomeLock { data: Mutex::default(), file }
+    }
+
+    /// Lets every process that is started from now on inherit the lock.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn make_inheritable(&self, home: &NodeHome) -> Result<(), HomeError> {
+        let data = self.data.lock();
+        for file in [Some(&self.file), data.as_ref()].into_iter().flatten() {
+            let fd = file.as_fd();
+            fcntl_getfd(fd)
+                .and_then(|flags| fcntl_setfd(fd, flags.difference(FdFlags::CLOEXEC)))
+                .map_err(|e| io_error("share", &home.dir().join("lock"))(e.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Also locks the data directory, until this lock is dropped. Two containers that use the same
+    /// volume may have different homes, whose locks would not prevent that both use the data.
+    /// Returns `false` if another process uses the data, and `true` also if there is no data
+    /// directory yet. If the data is in use, this blocks the thread for up to a second.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`] if the directory cannot be opened.
+    pub fn lock_data(&self, home: &NodeHome) -> Result<bool, HomeError> {
+        let mut held = self.data.lock();
+        let path = home.data_dir();
+        let dir = match File::open(&path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                *held = None;
+                return Ok(true);
+            }
+            other => other.map_err(io_error("open", &path))?,
+        };
+        if held.as_ref().is_some_and(|it| is_same_file(it, &dir)) {
+            return Ok(true);
+        }
+        let deadline = Clock.monotonic().plus(RELEASE_TIME);
+        while is_in_use(&dir, &path) {
+            if Clock.monotonic() >= deadline {
+                return Ok(false);
+            }
+            std::thread::sleep(RELEASE_POLL_INTERVAL);
+        }
+        *held = Some(dir);
+        Ok(true)
+    }
+}
+
+/// Locks a data directory without its home, until the returned file is dropped; `None` if a member
+/// runs on it.
+///
+/// # Errors
+///
+/// The directory cannot be opened.
+pub fn lock_unused_data(data: &Path) -> io::Result<Option<File>> {
+    let dir = File::open(data)?;
+    Ok(if is_in_use(&dir, data) { None } else { Some(dir) })
+}
+
+/// Locks the open data directory unless it is in use.
+fn is_in_use(dir: &File, data: &Path) -> bool {
+    is_held_by_other_process(dir)
+        || engine_lock_files(data).iter().any(|it| is_path_held_by_other_process(it))
+}
+
+/// Tries to lock this file. Returns whether another process holds the lock already. The answer is
+/// `false` on network file systems that cannot lock directories.
+fn is_held_by_other_process(file: &File) -> bool {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => true,
+        Err(TryLockError::Error(error)) => {
+            tracing::debug!(%error, "the data directory cannot be locked");
+            false
+        }
+        Ok(()) => false,
+    }
+}
+
+fn is_path_held_by_other_process(path: &Path) -> bool {
+    File::open(path).is_ok_and(|it| is_held_by_other_process(&it))
+}
+
+fn is_same_file(one: &File, other: &File) -> bool {
+    let id = |file: &File| file.metadata().map(|it| (it.dev(), it.ino())).ok();
+    id(one).is_some_and(|it| Some(it) == id(other))
+}
+
+/// The files that the engines lock while they run: etcd its database, the embedded engine its
+/// store. If one of them is locked, an engine runs without `quorate node`, or under an earlier
+/// release that did not lock the data directory.
+fn engine_lock_files(data: &Path) -> Vec<PathBuf> {
+    let stores = fs::read_dir(engine_dir(data).join("store")).into_iter().flatten().flatten();
+    let stores = stores.map(|it| it.path().join("sled"));
+    stores.chain([data.join(ETCD_DATABASE)]).collect()
+}
+
+impl NodeHome {
+    /// Takes the lock; `None` if another process of the node holds it.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn try_lock(&self) -> Result<Option<HomeLock>, HomeError> {
+        let path = self.dir().join("lock");
+        let file = self
+            .open_options()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .open(&path)
+            .map_err(io_error("open", &path))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(HomeLock { data: Mutex::default(), file })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
+        }
+    }
+
+    /// Whether a process of the node runs.
+    ///
+    /// This takes the lock for a moment, in shared mode, so that several callers at once do not
+    /// take each other for the node. If the node starts at that moment, it tries again.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn is_locked(&self) -> Result<bool, HomeError> {
+        let path = self.dir().join("lock");
+        let file = match self.open_options().read(true).open(&path) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(false),
+            other => other.map_err(io_error("open", &path))?,
+        };
+        match file.try_lock_shared() {
+            Ok(()) => Ok(false),
+            Err(TryLockError::WouldBlock) => Ok(true),
+            Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
+        }
+    }
+
+    /// The upstream etcd that runs on the node's data, whoever has started it.
+    pub fn etcd_using_data(&self) -> Option<ProcessRef> {
+        let database = fs::metadata(self.data_dir().join(ETCD_DATABASE)).ok()?;
+        let mut owners = lock_owners(database.ino()).into_iter();
+        ProcessRef::of(owners.find(|pid| has_file_open(*pid, &database))?).ok()
+    }
+
+    /// The processes that hold the lock, as far as `/proc` shows them. This finds processes that
+    /// are not in `state.json`: an engine whose `quorate node` died before it could record it, or a
+    /// `quorate node` that has not recorded itself yet.
+    pub fn holders(&self) -> Vec<LockHolder> {
+        let Ok(lock) = fs::symlink_metadata(self.dir().join("lock")) else { return Vec::new() };
+        let owners = lock_owners(lock.ino());
+        let own_program = fs::read_link("/proc/self/exe").ok();
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = processes.filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
+        let holders = pids.filter(|pid| has_file_open(*pid, &lock)).filter_map(|pid| {
+            let is_engine = fs::read_link(format!("/proc/{pid}/exe")).ok() != own_program;
+            // Another `quorate` process may only have opened the file to test the lock.
+            let holds = is_engine || owners.contains(&pid);
+            holds.then(|| {
+                ProcessRef::of(pid).ok().map(|process| LockHolder { process, is_engine })
+            })?
+        });
+        holders.collect()
+    }
+}
+
+/// A process that holds a node's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockHolder {
+    /// The process that holds the lock.
+    pub process: ProcessRef,
+    /// Whether the process runs another program than `quorate`. It is then the engine, which
+    /// inherited the lock.
+    pub is_engine: bool,
+}
+
+/// The processes that locked a file with this inode number, from `/proc/locks`. A process that
+/// inherited a lock is not listed there.
+fn lock_owners(inode: u64) -> Vec<u32> {
+    let table = fs::read_to_string("/proc/locks").unwrap_or_default();
+    let end = format!(":{inode}");
+    let pid = |line: &str| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let is_it = fields.contains(&"WRITE") && fields.iter().any(|f| f.ends_with(&end));
+        is_it.then(|| fields.get(4)?.parse().ok())?
+    };
+    table.lines().filter_map(pid).collect()
+}
+
+fn has_file_open(pid: u32, file: &fs::Metadata) -> bool {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    descriptors
+        .filter_map(|d| fs::metadata(d.path()).ok())
+        .any(|m| (m.dev(), m.ino()) == (file.dev(), file.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_is_locked_once_an_ending_process_has_released_it_but_not_while_it_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = NodeHome::new(dir.path());
+        home.create_data_dir().unwrap();
+        let (lock, other) =
+            (home.try_lock().unwrap().unwrap(), File::open(home.data_dir()).unwrap());
+        other.lock().unwrap();
+        assert!(!lock.lock_data(&home).unwrap());
+        std::thread::spawn(move || {
+            std::thread::sleep(RELEASE_TIME / 20);
+            drop(other);
+        });
+        assert!(lock.lock_data(&home).unwrap());
+    }
+}

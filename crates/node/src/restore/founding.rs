@@ -1,0 +1,186 @@
+//! Gives the only founding node of a cluster the content of a snapshot file (safety 40).
+//!
+//! The data is written beside the data directory, and takes its place by one rename. Until then the
+//! node keeps its promise, so it starts over after a crash.
+
+use std::fs::{self, File};
+use std::io::Seek;
+use std::path::Path;
+use std::process::Stdio;
+
+use quorate_cluster::ExitKind;
+use quorate_cluster::render::NodeConfig;
+use quorate_engine::mvcc::StoreError;
+use quorate_engine::snapshot_file::{PackedFile, Summary, read_records};
+use quorate_home::data::{STAMP_COPY_FILE, Work};
+use quorate_home::files::{sync_dir, sync_tree};
+use quorate_home::{HomeError, HomeLock, NodeHome, Stamp, io_error};
+
+use super::{CHANGED, RestoreError, check_checksum, finish_import, import_records, restored_state};
+use crate::peers::founders::Founders;
+use crate::refusal::{StartRefusal, refusal};
+use crate::start::claim::{lock_data, require_stamp};
+use crate::upstream::EtcdBinary;
+
+/// Restores `file` for a node that has left the founding barrier, and has only its stamp. `etcd` is
+/// the engine if it is an upstream one.
+pub(crate) async fn restore_founder(
+    home: &NodeHome,
+    lock: &HomeLock,
+    config: &NodeConfig,
+    file: &Path,
+    etcd: Option<&EtcdBinary>,
+) -> Result<(), StartRefusal> {
+    let stamp = require_stamp(home)?;
+    let data = home.data_dir();
+
+    Work::FoundingRestore.delete_draft(&data)?;
+    let draft = Work::FoundingRestore.draft_dir(&data);
+    write_data(&draft, stamp, config, file, etcd, requires_certificates(config)).await?;
+
+    let drafted = home.clone().with_data(&draft);
+    drafted.create_data_dir()?;
+    drafted.write_stamp_copy(lock, &stamp, &config.initial_advertise_peer_urls)?;
+    commit_draft(home, &draft)?;
+
+    lock_data(home, lock)?;
+    Ok(home.clear_promise(lock)?)
+}
+
+/// Makes the complete draft the node's data, durably. This fails if the data directory has more
+/// than the copy of the stamp.
+fn commit_draft(home: &NodeHome, draft: &Path) -> Result<(), HomeError> {
+    let data = home.data_dir();
+    let replace = || {
+        // etcdutl does not sync all that it writes.
+        sync_tree(draft)?;
+        fs::remove_file(data.join(STAMP_COPY_FILE))?;
+        fs::rename(draft, &data)
+    };
+    replace().map_err(io_error("restore", &data))?;
+
+    sync_dir(data.parent().unwrap_or(home.dir()))
+}
+
+/// Whether the clients of a node have certificates, by which a reconciler is root.
+pub fn requires_certificates(config: &NodeConfig) -> bool {
+    config.extra.get("client-cert-auth").is_some_and(|value| value == "true")
+}
+
+/// Writes the data directory `draft`, which does not exist yet, for the member in `stamp`.
+pub(crate) async fn write_data(
+    draft: &Path,
+    stamp: Stamp,
+    config: &NodeConfig,
+    file: &Path,
+    etcd: Option<&EtcdBinary>,
+    can_log_in: bool,
+) -> Result<(), StartRefusal> {
+    tracing::info!(file = %file.display(), "restoring a snapshot");
+
+    // The file is read on another thread, because the state page has to be served meanwhile.
+    let runtime = tokio::runtime::Handle::current();
+    let path = file.to_owned();
+    let own_config = config.clone();
+    let import_dir = etcd.is_none().then(|| draft.to_owned());
+    let read = tokio::task::spawn_blocking(move || {
+        runtime.block_on(read_file(&path, &own_config, can_log_in, import_dir.as_deref(), &stamp))
+    });
+
+    let result = read.await.map_err(|panic| refusal(ExitKind::Unknown, panic.to_string()))?;
+    if let Err(error) = result {
+        let is_full = matches!(error, RestoreError::Store(StoreError::Full(_)));
+        let kind = if is_full { ExitKind::DiskFull } else { ExitKind::BadConfig };
+        return Err(refusal(kind, format!("the snapshot cannot be restored: {error}")));
+    }
+
+    match etcd {
+        Some(etcd) => restore_with_etcdutl(etcd, config, file, draft).await,
+        None => Ok(()),
+    }
+}
+
+/// Checks that a cluster without client certificates can be founded from this snapshot.
+///
+/// # Errors
+///
+/// The file is damaged, or has authentication enabled.
+pub fn check_without_certificates(path: &Path) -> Result<(), RestoreError> {
+    open_checked(path, false).map(drop)
+}
+
+/// Returns the file at its beginning, with its summary.
+fn open_checked(path: &Path, can_log_in: bool) -> Result<(File, Summary), RestoreError> {
+    let unreadable = |error| RestoreError::Refused(format!("{}: {error}", path.display()));
+    let mut file = File::open(path).map_err(unreadable)?;
+
+    let summary = if let Some(packed) = PackedFile::open(&file)? {
+        // Its records are verified while they are imported, into a draft that nothing serves.
+        packed.summary().clone()
+    } else {
+        let summary = read_records(&file, |_| Ok::<_, RestoreError>(()))?;
+        check_checksum(&mut file)?;
+        summary
+    };
+
+    if summary.auth.is_enabled && !can_log_in {
+        let why = "it has authentication enabled, and without client certificates Quorate could \
+                   not log in; write tls: {} into the spec";
+        return Err(RestoreError::Refused(why.to_owned()));
+    }
+
+    file.rewind().map_err(unreadable)?;
+    Ok((file, summary))
+}
+
+/// Checks the file, and with an `import_dir` imports it there for the embedded engine.
+async fn read_file(
+    path: &Path,
+    config: &NodeConfig,
+    can_log_in: bool,
+    import_dir: Option<&Path>,
+    stamp: &Stamp,
+) -> Result<(), RestoreError> {
+    let refuse = |why: &str| RestoreError::Refused(why.to_owned());
+    let (file, summary) = open_checked(path, can_log_in)?;
+    let Some(dir) = import_dir else {
+        let why = "it is packed for Quorate's own engine; bootstrap the cluster with that engine";
+        return if PackedFile::open(&file)?.is_some() { Err(refuse(why)) } else { Ok(()) };
+    };
+
+    let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
+    let (data, found) = import_records(file, dir, &mut |_| {})?;
+    if found != summary {
+        return Err(refuse(CHANGED));
+    }
+
+    finish_import(data, dir, &restored_state(&summary, 0)?, stamp, founders.members).await
+}
+
+async fn restore_with_etcdutl(
+    etcd: &EtcdBinary,
+    config: &NodeConfig,
+    file: &Path,
+    dir: &Path,
+) -> Result<(), StartRefusal> {
+    let members = config.initial_cluster.iter().map(|(name, url)| format!("{name}={url}"));
+    let mut command = etcd.snapshot_tool()?;
+    command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(dir).args([
+        format!("--name={}", config.name),
+        format!("--initial-cluster={}", members.collect::<Vec<_>>().join(",")),
+        format!("--initial-cluster-token={}", config.initial_cluster_token),
+        format!("--initial-advertise-peer-urls={}", config.initial_advertise_peer_urls.join(",")),
+    ]);
+
+    let why = match command.stdin(Stdio::null()).kill_on_drop(true).output().await {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => {
+            String::from_utf8_lossy(&output.stderr).trim().lines().last().map(str::to_owned)
+        }
+        Err(error) => Some(error.to_string()),
+    };
+
+    let tool = command.as_std().get_program().display();
+    let what = format!("{tool} cannot restore the snapshot: {}", why.unwrap_or_default());
+    Err(refusal(ExitKind::BadConfig, what))
+}
