@@ -1,10 +1,11 @@
 //! Writes the keys that commands leave in a directory of the user, which is often a git repository.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use quorate_home::files::AtomicFile;
 use rustix::fs::OFlags;
 
 const IGNORE_FILE: &str = ".gitignore";
@@ -23,19 +24,14 @@ pub(crate) enum Existing {
 /// durable when this returns, and absent before.
 pub(crate) fn write_secret_file(path: &Path, text: &str, existing: Existing) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let dir = path.parent().unwrap_or(&path);
     hide_from_git(&path)?;
 
-    // The draft has mode 0600, and a name that git leaves out too.
-    let name = path.file_name().unwrap_or_default();
-    let mut draft = tempfile::Builder::new().prefix(name).suffix(".new").tempfile_in(dir)?;
-    draft.write_all(text.as_bytes())?;
-    draft.as_file().sync_all()?;
+    let writer = AtomicFile::create_secret(&path)?;
+    writer.file().write_all(text.as_bytes())?;
     match existing {
-        Existing::Keep => draft.persist_noclobber(&path)?,
-        Existing::Replace => draft.persist(&path)?,
-    };
-    File::open(dir)?.sync_all()
+        Existing::Keep => writer.commit_if_absent(),
+        Existing::Replace => writer.commit(),
+    }
 }
 
 /// Adds a file to the `.gitignore` beside it, with all names that begin like its own, such as those of

@@ -1,9 +1,11 @@
 //! The hidden command `quorate copy-self`, which copies the program `quorate` itself to a file. The
 //! operator uses it to bring the program into containers that have only an etcd image.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
+
+use quorate_home::files::AtomicFile;
 
 use crate::access::OWN_PROGRAM;
 use crate::cli::prelude::*;
@@ -39,12 +41,11 @@ pub(crate) fn run(Args { dest }: Args) -> Result<()> {
 /// The copy is written under another name and then renamed, for two reasons: Linux does not
 /// allow to overwrite a program that runs, and no other process must start an incomplete copy.
 fn copy_to(dest: &Path) -> Result<()> {
-    let temporary = dest.with_added_extension("new");
-    let mut from = File::open(OWN_PROGRAM).context(OWN_PROGRAM)?;
-    let mut to = File::create(&temporary)?;
-    io::copy(&mut from, &mut to)?;
-    // The umask may have removed the permission of other users to run the file.
-    to.set_permissions(Permissions::from_mode(0o755))?;
-    to.sync_all()?;
-    Ok(fs::rename(temporary, dest)?)
+    let mut program = File::open(OWN_PROGRAM).context(OWN_PROGRAM)?;
+    let copy = AtomicFile::create(dest, 0o600)?;
+    io::copy(&mut program, &mut copy.file())?;
+
+    // Other users have to run the file, whatever the umask is.
+    copy.file().set_permissions(Permissions::from_mode(0o755))?;
+    Ok(copy.commit()?)
 }

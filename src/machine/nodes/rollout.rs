@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
 use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_home::files::AtomicFile;
+use quorate_home::files::AtomicFile;
 use quorate_reconcile::rollout::RolloutReadings;
 use rustix::fs::{Access, access};
 
@@ -129,16 +130,16 @@ impl LocalNodes {
     }
 
     fn keep_former_etcd(&self, mut running: File) -> io::Result<()> {
-        let (mut copy, metadata) =
-            (tempfile::NamedTempFile::new_in(self.home.dir())?, running.metadata()?);
-        copy.as_file().set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
+        let metadata = running.metadata()?;
+        let copy = AtomicFile::create(&self.former_etcd(), 0o600)?;
+        copy.file().set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
+
         // This fails on a file system that is mounted with `noexec`.
-        access(copy.path(), Access::EXEC_OK)?;
-        io::copy(&mut running, &mut copy)?;
+        access(copy.draft_path(), Access::EXEC_OK)?;
+        io::copy(&mut running, &mut copy.file())?;
+
         // With the same size and time, the nodes that still run it count as up to date.
-        copy.as_file().set_modified(metadata.modified()?)?;
-        copy.as_file().sync_all()?;
-        copy.persist(self.former_etcd())?;
-        Ok(())
+        copy.file().set_modified(metadata.modified()?)?;
+        copy.commit()
     }
 }

@@ -24,13 +24,12 @@ pub mod tls_files;
 mod up_state;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use quorate_cluster::render::{self, NodeConfig};
 use quorate_cluster::{NodeName, ReplaceRequest};
-use quorate_home::files::create_dirs;
+use quorate_home::files::{create_dirs, replace_text};
 use quorate_home::{NodeHome, ProcessRef};
 use serde::{Deserialize, Serialize};
 
@@ -266,16 +265,33 @@ fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), Clu
     write_text(dir, name, &text)
 }
 
-/// Writes a new file, fsyncs it, renames it to `name` and fsyncs the directory, so that the file is
-/// replaced completely or not at all.
+/// Replaces a file completely or not at all.
 fn write_text(dir: &Path, name: &str, text: &str) -> Result<(), ClusterHomeError> {
-    let (path, new_path) = (dir.join(name), dir.join(format!(".{name}.new")));
-    let write = || {
-        let mut file = File::create(&new_path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new_path, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(io_error("write", &path))
+    let path = dir.join(name);
+    replace_text(&path, text).map_err(io_error("write", &path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_link_in_the_place_of_a_file_or_of_its_draft_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = ClusterHome::new(dir.path().join("home"));
+        home.create().unwrap();
+
+        let bystander = dir.path().join("bystander");
+        fs::write(&bystander, "untouched").unwrap();
+        for name in ["cluster.json", ".cluster.json.new"] {
+            symlink(&bystander, home.dir().join(name)).unwrap();
+        }
+
+        home.write_record(&RecordFile::new("name", "token")).unwrap();
+
+        assert_eq!(fs::read_to_string(&bystander).unwrap(), "untouched");
+        assert!(home.read_record().unwrap().is_some());
+    }
 }
