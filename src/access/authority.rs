@@ -9,7 +9,7 @@ use quorate_home::files::create_dirs;
 use quorate_io::tls::managed::{
     Authority, BundleName, Bundles, CertificateError, KEY_FILE, Purpose,
 };
-use quorate_operator::pods::ROTATE_CA_ANNOTATION;
+use quorate_operator::names::ROTATE_CA_ANNOTATION;
 use quorate_reconcile::certificates::unix_time;
 
 use super::{BadInput, Cluster, Result, Unsupported, bail, refuse, tell};

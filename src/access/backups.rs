@@ -7,7 +7,7 @@ use std::process::Command;
 use quorate_agent::cluster_file::last_spec;
 use quorate_agent::home::ClusterHome;
 use quorate_backup::Endpoints;
-use quorate_operator::pods::BACKUP_CONTAINER;
+use quorate_operator::names::BACKUP_CONTAINER;
 
 use super::{Cluster, Home, Intent, Resource, Result, Unsupported, bail, refuse};
 use crate::external;

@@ -7,7 +7,7 @@ use quorate_client::Client;
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_cluster::{ClusterId, with_causes};
 use quorate_io::tls::Tls;
-use quorate_operator::pods::client_ports;
+use quorate_operator::names::client_ports;
 use tokio::process::Child;
 
 use super::external::ExternalSource;

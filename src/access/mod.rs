@@ -57,12 +57,13 @@ pub(crate) use quorate_agent::BadInput;
 pub(crate) use quorate_agent::home::UpState;
 use quorate_agent::home::{ClusterHome, RecordFile, is_care_home, is_host_home};
 pub(crate) use quorate_agent::run::LastStatus;
+pub(crate) use quorate_operator::cluster_client::KubeOptions;
+pub(crate) use quorate_operator::resource::status::{ClusterStatus, StoreSize};
+pub(crate) use quorate_operator::status::{NO_OPERATOR, Verdict};
 
 use crate::external::Kubeadm;
 pub(crate) use crate::external::{Endpoints, KUBEADM_MANIFEST};
 pub(crate) use crate::machine::hosts::HostView;
-pub(crate) use quorate_operator::kubeconfig::KubeOptions;
-pub(crate) use quorate_operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
 
 /// A cluster that a command has found.
 pub(crate) enum Cluster {

@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use quorate::operator::status::ClusterStatus;
+use quorate::operator::resource::status::ClusterStatus;
 use quorate_testkit::process::{Process, Ran};
 use quorate_testkit::wait::{SOON, eventually};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};

@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Service};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
-use quorate::operator::status::Phase;
+use quorate::operator::resource::status::Phase;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
 

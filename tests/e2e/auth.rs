@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ListParams;
-use quorate::operator::pods::bundle_of;
+use quorate::operator::bundle_of;
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use serde_json::json;
 

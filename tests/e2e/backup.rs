@@ -3,7 +3,7 @@
 use age::secrecy::ExposeSecret;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use quorate::operator::status::MemberStatus;
+use quorate::operator::resource::status::MemberStatus;
 use quorate_cluster::Defaults;
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
 use quorate_io::tls::managed::Purpose;

@@ -110,7 +110,7 @@ async fn all_pods_deleted_at_once_come_back_as_the_same_cluster() {
         it.settles(3, seconds(90)).await;
         it.reached("all pods deleted to ready", begun, seconds(20));
         let after = it.status().await;
-        let ids = |status: &quorate::operator::status::ClusterStatus| {
+        let ids = |status: &quorate::operator::resource::status::ClusterStatus| {
             status.members.iter().map(|m| m.id).collect::<Vec<_>>()
         };
         assert_eq!(ids(&after), ids(&before), "the same members");

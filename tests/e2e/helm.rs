@@ -10,7 +10,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::api::ListParams;
 use kube::core::Request;
 use kube::{Api, ResourceExt};
-use quorate::operator::pods::bundle_of;
+use quorate::operator::bundle_of;
 use quorate_io::tls::managed::{BundleName, Bundles};
 use serde_json::json;
 

@@ -51,7 +51,7 @@ async fn a_deleted_cluster_keeps_its_volumes_and_is_adopted_or_loses_them_as_its
         it.reached("made again to ready", begun, seconds(15));
         let after = it.status().await;
         assert_eq!(after.cluster_id, before.cluster_id, "adopted, not founded anew");
-        let founded = |status: &quorate::operator::status::ClusterStatus| {
+        let founded = |status: &quorate::operator::resource::status::ClusterStatus| {
             status.founding.as_ref().map(|f| f.id)
         };
         assert_eq!(founded(&after), founded(&before), "the same founding");

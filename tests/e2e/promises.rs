@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
 use kube::api::{LogParams, Patch, PatchParams};
-use quorate::operator::pods::bundle_of;
+use quorate::operator::bundle_of;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use quorate::operator::resource::ClusterObject;
-use quorate::operator::status::{ClusterStatus, MemberStatus, Phase};
+use quorate::operator::resource::status::{ClusterStatus, MemberStatus, Phase};
 use quorate_cluster::Role;
 use quorate_plan::report::NodeHealth;
 use serde_json::{Value, json};

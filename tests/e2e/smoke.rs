@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
-use quorate::operator::status::MemberStatus;
+use quorate::operator::resource::status::MemberStatus;
 use quorate_cluster::tls::TlsMode::Required;
 use serde_json::json;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
-use quorate::operator::pods::bundle_of;
+use quorate::operator::bundle_of;
 use quorate::operator::resource::ClusterObject;
 use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
 use quorate_cluster::tls::{TlsMode, TlsStatus};

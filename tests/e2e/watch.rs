@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate::operator::resource::ClusterObject;
-use quorate::operator::status::{ClusterStatus, Phase};
+use quorate::operator::resource::status::{ClusterStatus, Phase};
 use quorate_cluster::quorum;
 use quorate_plan::report::NodeHealth;
 use serde::de::DeserializeOwned;

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate::operator::pods::SPEC_REFUSED;
 use quorate_cluster::ExitKind;
 use quorate_cluster::spec::API_VERSION;
 use quorate_plan::Obstacle;
 use quorate_plan::report::ProblemKind;
+use quorate_reconcile::metrics::SPEC_REFUSED;
 
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The documents outside of `docs/`.

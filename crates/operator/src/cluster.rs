@@ -13,11 +13,10 @@ use quorate_cluster::tls::{TlsStage, TlsStatus, with_scheme};
 use quorate_cluster::{MemberId, NodeName, Timestamp, Wanted, WantedNode, founding_member_id};
 use serde_json::json;
 
-use crate::objects::build::ObjectBuilder;
-use crate::objects::naming::{ObjectNames, TLS_DIR};
+use crate::names::{ObjectNames, TLS_DIR};
 use crate::resource::ClusterObject;
 use crate::resource::spec_in_force::SpecChoice;
-use crate::status::{ClusterStatus, NodePlace};
+use crate::resource::status::{ClusterStatus, NodePlace};
 
 /// After this time a status that was pruned is written again, because the CRD may have been upgraded.
 const PRUNED_STATUS_RETRY_MS: u64 = 10 * 60 * 1000;
@@ -137,12 +136,6 @@ impl Cluster {
 
     pub(crate) fn status(&self) -> &ClusterStatus {
         self.object.status_or_empty()
-    }
-
-    pub(crate) fn builder(&self) -> ObjectBuilder<'_> {
-        let fallback = self.fallback.as_ref().map(|it| (&it.spec, &it.node_image));
-        let (spec, node_image) = fallback.unwrap_or((&self.object.spec, &self.node_image));
-        ObjectBuilder { names: &self.names, object: &self.object, spec, node_image }
     }
 
     /// Whether a replacement is being prepared. No watch reports on trial pods.

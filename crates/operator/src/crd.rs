@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use quorate_cluster::spec::{API_VERSION, ClusterSpec, KIND, reserved_settings, volume_size_rule};
 use serde_json::{Map, Value, json};
 
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 
 /// Whether members can be replaced for other volumes, which the only voter cannot.
 const REPLACES_MEMBERS_RULE: &str = "has(self.spec.storage) && has(self.spec.storage.replaceMembers) && \

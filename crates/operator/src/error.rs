@@ -14,7 +14,7 @@ pub(crate) const WRITE_STATUS: &str = "write the status";
 /// Why an operation in Kubernetes failed. Nothing has to be undone, because the next turn reads the
 /// state again.
 #[derive(Debug, thiserror::Error)]
-pub enum PodsError {
+pub(crate) enum PodsError {
     /// The API server refused a call or did not answer.
     #[error("cannot {action}")]
     Api {
@@ -63,7 +63,7 @@ impl TurnError for PodsError {
 impl PodsError {
     /// The API server's words if it has rejected a call that it would reject again, as a quota or a
     /// policy does; `None` for any other error.
-    pub fn rejection_message(&self) -> Option<&str> {
+    pub(crate) fn rejection_message(&self) -> Option<&str> {
         let status = self.api_status()?;
         matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
     }

@@ -25,19 +25,19 @@ use quorate_reconcile::backup::BackupReport;
 use serde_json::{Value, from_value, json};
 
 use crate::cluster::Cluster;
-use crate::cluster_client::MemberPod;
 use crate::decide::TurnPlan;
 use crate::error::PodsError;
-use crate::memory::{Memory, RefusedExpansion};
-use crate::objects::naming::MEMBER_CONTAINER;
-use crate::read::interpret;
-use crate::read::raw_observation::RawObservation;
+use crate::memory::Memory;
+use crate::memory::announcer::ProblemEvent;
+use crate::memory::availability::Availability;
+use crate::memory::problems::RefusedExpansion;
+use crate::names::MEMBER_CONTAINER;
+use crate::readings::{RawObservation, interpret};
 use crate::resource::ClusterObject;
-use crate::status::availability::Availability;
-use crate::status::events::ProblemEvent;
+use crate::resource::status::{ClusterStatus, NodePlace, to_kubernetes_time};
+use crate::status::MemberPod;
 use crate::status::facts::facts;
 use crate::status::report::build_status;
-use crate::status::{ClusterStatus, NodePlace, to_kubernetes_time};
 
 /// The present time on paper.
 pub const NOW: Timestamp = Timestamp(1_800_000_000_000);

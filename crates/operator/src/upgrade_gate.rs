@@ -9,15 +9,13 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use quorate_cluster::Timestamp;
 use quorate_cluster::rollout::{RolloutRecord, Setup};
 use quorate_cluster::spec::{Engine, UpdateStrategy};
+use quorate_cluster::{Observed, Timestamp};
 use quorate_plan::report::ProblemKind;
 use quorate_plan::report::kubernetes::{FailedUpgrade, UPGRADE_OTHERS_ANNOTATION};
 use quorate_plan::{Step, WaitReason};
 
-use super::controller::cluster_key;
-use super::decide::TurnPlan;
 use super::resource::ClusterObject;
 
 /// How long a cluster may hold up others without a verdict, besides the time of its canary.
@@ -28,7 +26,7 @@ const PRECEDENCE_MS: u64 = 15_000;
 
 /// What the clusters of one operator share of its image.
 #[derive(Debug)]
-pub struct UpgradeGate {
+pub(crate) struct UpgradeGate {
     image: String,
     max_at_once: usize,
     /// By `NAMESPACE/NAME`.
@@ -57,13 +55,13 @@ enum Standing {
 
 impl UpgradeGate {
     /// The gate for this image, through which at most so many clusters go at once.
-    pub fn new(image: &str, max_at_once: usize) -> Arc<UpgradeGate> {
+    pub(crate) fn new(image: &str, max_at_once: usize) -> Arc<UpgradeGate> {
         Arc::new(UpgradeGate { image: image.to_owned(), max_at_once, clusters: Mutex::default() })
     }
 
     /// Learns of a cluster before its first turn. One that was trying the image keeps its slot.
     pub(crate) fn add(&self, object: &ClusterObject, now: Timestamp) {
-        self.clusters.lock().entry(cluster_key(object)).or_insert_with(|| {
+        self.clusters.lock().entry(object.key()).or_insert_with(|| {
             let standing = self.standing(object);
             let slot_until = (standing == Standing::Trying).then(|| end_of_slot(object, now));
             Entry { standing, slot_until, asked_at: None }
@@ -89,28 +87,26 @@ impl UpgradeGate {
     }
 
     pub(crate) fn has_slot(&self, object: &ClusterObject, now: Timestamp) -> bool {
-        self.clusters.lock().get(&cluster_key(object)).is_some_and(|it| it.has_slot(now))
+        self.clusters.lock().get(&object.key()).is_some_and(|it| it.has_slot(now))
     }
 
     /// Takes or returns a cluster's slot. Returns whether it has just got one.
-    pub(crate) fn follow(
-        &self,
-        object: &ClusterObject,
-        TurnPlan { seen, step, .. }: TurnPlan<'_>,
-    ) -> bool {
+    pub(crate) fn follow(&self, object: &ClusterObject, seen: &Observed, step: &Step) -> bool {
         self.refresh(object, seen.now);
+
         let is_at_rest =
             object.spec.is_paused() || matches!(step, Step::Done | Step::Blocked { .. });
         if is_at_rest && seen.rollout.canaries.is_empty() {
-            self.change(object, |it| it.slot_until = None);
+            self.change(object, |entry| entry.slot_until = None);
             return false;
         }
+
         matches!(step, Step::Wait { what: WaitReason::OtherClusters, .. })
             && self.ask(object, seen.now)
     }
 
     fn ask(&self, object: &ClusterObject, now: Timestamp) -> bool {
-        let (key, mut clusters) = (cluster_key(object), self.clusters.lock());
+        let (key, mut clusters) = (object.key(), self.clusters.lock());
         let others: Vec<_> = clusters.iter().filter(|it| *it.0 != key).map(|it| *it.1).collect();
         let Some(own) = clusters.get_mut(&key) else { return false };
         // One whose time has run out lets the others ask first.
@@ -149,7 +145,7 @@ impl UpgradeGate {
 
     /// Another cluster in which the image has failed.
     pub(crate) fn failure_elsewhere(&self, object: &ClusterObject) -> Option<FailedUpgrade> {
-        let (own, clusters) = (cluster_key(object), self.clusters.lock());
+        let (own, clusters) = (object.key(), self.clusters.lock());
         let (key, _) =
             clusters.iter().find(|it| *it.0 != own && it.1.standing == Standing::Failed)?;
         let (namespace, name) = key.split_once('/')?;
@@ -161,7 +157,7 @@ impl UpgradeGate {
     }
 
     fn change(&self, object: &ClusterObject, change: impl FnOnce(&mut Entry)) {
-        self.clusters.lock().get_mut(&cluster_key(object)).map(change);
+        self.clusters.lock().get_mut(&object.key()).map(change);
     }
 
     /// The program of an upstream etcd has the operator's image after a space.

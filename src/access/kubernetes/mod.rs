@@ -3,10 +3,9 @@
 mod kubectl;
 
 use futures_util::{Stream, TryStreamExt};
-use quorate_operator::cluster_client::ClusterClient;
-use quorate_operator::kubeconfig::KubeOptions;
+use quorate_operator::cluster_client::{ClusterClient, KubeOptions};
 use quorate_operator::resource::ClusterObject;
-use quorate_operator::status::{ClusterStatus, MemberStatus};
+use quorate_operator::resource::status::{ClusterStatus, MemberStatus};
 
 pub(super) use self::kubectl::Kubectl;
 use super::replacement::unknown_node;

@@ -13,7 +13,7 @@ use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{NodeReport, Timestamp, with_causes};
 use quorate_io::clock::{Clock, Moment};
 use quorate_operator::cluster_client::{ClusterClient, ClusterClientError};
-use quorate_operator::pods::{STATE_PORT, client_ports, metrics_port};
+use quorate_operator::names::{STATE_PORT, client_ports, metrics_port};
 use quorate_operator::resource::ClusterObject;
 
 use super::page::{ClusterPage, MemberRow};

@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_cluster::{ClusterId, FoundingId};
-use quorate_operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
+use quorate_operator::names::RECOVER_ANNOTATION;
+use quorate_operator::resource::recovery::RecoveryAnnotation;
 use serde_json::json;
 
 use super::ways::describe_ways;

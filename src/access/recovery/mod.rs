@@ -14,7 +14,7 @@ use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{ClusterId, FoundingId, NodeName};
 use quorate_home::ProcessRef;
 use quorate_io::clock::Clock;
-use quorate_operator::pods::RecoveryAnnotation;
+use quorate_operator::resource::recovery::RecoveryAnnotation;
 use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
 use serde::Serialize;
 

@@ -9,7 +9,8 @@ mod processes;
 use std::fmt::Write as _;
 
 use quorate_operator::paper::{NOW, Paper};
-use quorate_operator::status::{ClusterStatus, Sighting, Verdict};
+use quorate_operator::resource::status::ClusterStatus;
+use quorate_operator::status::{Sighting, Verdict};
 use quorate_plan::next_step;
 use quorate_plan::report::{Facts, ProblemView, Report};
 use quorate_reconcile::metrics::{Metrics, PlatformFacts};

@@ -8,7 +8,7 @@ use quorate_cluster::{
     RefusalKind,
 };
 use quorate_operator::paper::{NOW, Paper, ago};
-use quorate_operator::status::to_kubernetes_time;
+use quorate_operator::resource::status::to_kubernetes_time;
 use quorate_plan::report::kubernetes::{BudgetConflict, UnstartedPod};
 use quorate_reconcile::Work;
 use serde_json::json;

@@ -15,7 +15,7 @@ use super::test_code::without_tests;
 use super::{is_in, module, rust_files};
 
 /// The crates whose modules may still form cycles.
-const NOT_YET_CHECKED: &[&str] = &["cluster", "operator", "quorate", "reconcile"];
+const NOT_YET_CHECKED: &[&str] = &["cluster", "quorate", "reconcile"];
 
 /// The name of the module that consists of the code in `lib.rs`.
 const LIB: &str = "lib";

@@ -28,7 +28,11 @@ const APART: &[(&str, &[&str])] = &[
     ("operator/read", &["operator/pods", "operator/write"]),
     ("operator/cluster", OPERATOR_EFFECTS),
     ("operator/decide", OPERATOR_EFFECTS),
+    ("operator/memory", OPERATOR_EFFECTS),
+    ("operator/names", OPERATOR_EFFECTS),
     ("operator/objects", OPERATOR_EFFECTS),
+    ("operator/observation", OPERATOR_EFFECTS),
+    ("operator/readings", OPERATOR_EFFECTS),
     ("operator/resource", OPERATOR_EFFECTS),
     ("operator/status", OPERATOR_EFFECTS),
 ];
@@ -57,14 +61,8 @@ const BESIDE_A_PLATFORM: &[&str] = &[
     "verdicts",
 ];
 
-/// What the pure parts of the operator may not import. They may take the facts that `read` yields.
-const OPERATOR_EFFECTS: &[&str] = &[
-    "io/clock",
-    "operator/pods",
-    "operator/read/Reader",
-    "operator/read/random",
-    "operator/write",
-];
+/// What the pure parts of the operator may not import.
+const OPERATOR_EFFECTS: &[&str] = &["io/clock", "operator/pods", "operator/read", "operator/write"];
 
 /// Folders in which no module may import another one.
 const INDEPENDENT: &[&str] = &["plan/rules"];
@@ -112,8 +110,11 @@ const PURE_ON_OBJECTS: &[&str] = &[
     "operator/cluster",
     "operator/controller/schedule",
     "operator/decide",
+    "operator/memory",
+    "operator/names",
     "operator/objects",
-    "operator/read/interpret",
+    "operator/observation",
+    "operator/readings",
     "operator/resource",
     "operator/status",
 ];
@@ -269,8 +270,8 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
     ),
     (
         "operator/decide/x.rs",
-        "use crate::read::{Reader, interpret};",
-        &["1: `operator/decide` may not import `operator/read/Reader`"],
+        "use crate::read::Reader; use crate::readings::interpret;",
+        &["1: `operator/decide` may not import `operator/read`"],
     ),
     (
         "operator/read/x.rs",

@@ -5,6 +5,8 @@
 //! Changes of objects come from watches. Changes of a node come from its state page, the HTTP page
 //! on which it reports its state. `schedule.rs` decides when a turn is due without either.
 
+pub(crate) mod clients;
+mod events;
 mod finalizer;
 mod schedule;
 mod state_page_watcher;
@@ -19,7 +21,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{iter, unfold};
 use futures_util::{Stream, StreamExt};
-use kube::ResourceExt;
 use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, reflector};
@@ -30,14 +31,15 @@ use quorate_reconcile::metrics::Metrics;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Mutex as TurnLock, broadcast};
 
+use self::clients::KubeClients;
+use self::events::EventPublisher;
 use self::finalizer::finish_deletion;
 use self::turn::ClusterState;
-use super::decide::chores::FINALIZER;
-use super::events::EventPublisher;
-use super::read::object_watches::{ObjectWatches, Wakeup};
-use super::resource::ClusterObject;
-use super::upgrade_gate::UpgradeGate;
-use super::{KubeClients, Options};
+use crate::decide::chores::FINALIZER;
+use crate::options::Options;
+use crate::read::object_watches::{ObjectWatches, Wakeup};
+use crate::resource::ClusterObject;
+use crate::upgrade_gate::UpgradeGate;
 
 /// What the turns of all clusters share.
 struct Context {
@@ -65,7 +67,7 @@ impl Context {
 }
 
 /// Manages the clusters until `until` completes. Turns that have begun are finished first.
-pub(super) async fn run(
+pub(crate) async fn run(
     clients: &KubeClients,
     options: &Options,
     metrics: Arc<Metrics>,
@@ -167,16 +169,12 @@ fn woken_clusters(
     })
 }
 
-pub(super) fn cluster_key(object: &ClusterObject) -> String {
-    format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
-}
-
 /// Takes a turn for one cluster, or finishes its deletion, and says when the next turn is due.
 async fn reconcile(
     object: Arc<ClusterObject>,
     context: Arc<Context>,
 ) -> Result<Action, Infallible> {
-    let key = cluster_key(&object);
+    let key = object.key();
     let state = context.state_of(&key);
     let mut state = state.lock().await;
     if object.metadata.deletion_timestamp.is_none() {

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::task::JoinHandle;
 
-use crate::read::state_pages::StatePages;
+use crate::read::state_pages::wait_for_change;
+use crate::readings::state_pages::StatePages;
 
 /// A task that waits until one of these state pages changes. Dropping it ends the task.
 pub(super) struct StatePageWatcher {
@@ -39,7 +40,8 @@ impl StatePageWatcher {
             return present;
         }
         let has_changed = Arc::new(AtomicBool::new(false));
-        let (flag, change) = (Arc::clone(&has_changed), state_pages.clone().wait_for_change());
+        let flag = Arc::clone(&has_changed);
+        let change = wait_for_change(state_pages.clone());
         let task = tokio::spawn(async move {
             change.await;
             flag.store(true, Ordering::SeqCst);

@@ -16,12 +16,12 @@ use super::schedule::{
     requeue_after,
 };
 use super::state_page_watcher::StatePageWatcher;
-use super::{Context, cluster_key, log_failures, requeue_after_error};
+use super::{Context, log_failures, requeue_after_error};
 use crate::decide::chores;
 use crate::error::PodsError;
 use crate::pods::PodExecutor;
 use crate::read::object_watches::{Wakeup, WatchReport};
-use crate::read::state_pages::StatePages;
+use crate::readings::state_pages::StatePages;
 use crate::resource::ClusterObject;
 
 /// What is kept of a cluster between its turns. All of it may be lost at any time.
@@ -57,7 +57,7 @@ impl ClusterState {
     /// Takes a turn, reports it, and says when the next one is due. `watched` is the resource as its
     /// watch has delivered it.
     pub(super) async fn take_turn(&mut self, watched: &ClusterObject, context: &Context) -> Action {
-        let (key, begun) = (cluster_key(watched), Clock.monotonic());
+        let (key, begun) = (watched.key(), Clock.monotonic());
         let mut last_read = self.last_read.take();
         let watcher = self.state_page_watcher.take().and_then(StatePageWatcher::if_unchanged);
         if self.executor.take_if(|it| it.object().metadata.uid != watched.metadata.uid).is_some() {
@@ -144,7 +144,7 @@ async fn report_failed_observation(
     error: PodsError,
     context: &Context,
 ) -> Action {
-    let key = cluster_key(executor.object());
+    let key = executor.object().key();
     if error.is_fatal() {
         if let PodsError::Spec(_) = error {
             context.metrics.refuse_cluster(&key);

@@ -9,8 +9,10 @@ use quorate_reconcile::backup::BackupReport;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
 use crate::memory::{BackupJob, Memory};
-use crate::objects::naming::{CLIENT_TLS_ANNOTATION, client_ports};
-use crate::read::raw_observation::{RawObservation, client_port};
+use crate::names::{CLIENT_TLS_ANNOTATION, client_ports};
+use crate::objects::build::ObjectBuilder;
+use crate::readings::RawObservation;
+use crate::readings::interpret::client_port;
 
 /// The spec and the state of the cluster's backups, if it has any.
 pub(crate) fn backups<'a>(
@@ -45,5 +47,9 @@ pub(crate) fn wanted_backup_pod(
         with_scheme(&format!("{host}:{}", port.unwrap_or_default()), has_tls)
     });
     let uses_tls = cluster.tls_status.as_ref().is_some_and(TlsStatus::uses_tls);
-    Ok(Some(cluster.builder().backup_pod(backup, uses_tls, &urls.collect::<Vec<_>>().join(","))?))
+    Ok(Some(ObjectBuilder::of(cluster).backup_pod(
+        backup,
+        uses_tls,
+        &urls.collect::<Vec<_>>().join(","),
+    )?))
 }

@@ -7,8 +7,7 @@ use kube::core::{Selector, SelectorExt};
 use quorate_cluster::{Health, Member, MemberId, NodeName, Observed, Process, Role, Wanted};
 
 use crate::cluster::Cluster;
-use crate::read::interpret;
-use crate::read::raw_observation::RawObservation;
+use crate::readings::{RawObservation, interpret};
 
 /// How long a founding node that waits for the others is protected from eviction.
 const FOUNDING_NODE_PROTECTION_MS: u64 = 60_000;

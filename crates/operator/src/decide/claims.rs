@@ -12,16 +12,16 @@ use quorate_cluster::{FoundingId, Member, MemberList, Observed, Timestamp};
 
 use super::quota::{UNIT, fits_quota};
 use crate::cluster::Cluster;
-use crate::objects::naming::{
+use crate::names::{
     FOUNDING_ID_ANNOTATION, PLACE_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TRIAL_LABEL,
 };
-use crate::read::interpret::{
-    self, is_kept_by_recovery, requested_bytes, volume_data_owner, volume_deleted_at,
+use crate::readings::RawObservation;
+use crate::readings::interpret::{
+    self, is_kept_by_recovery, node_of, requested_bytes, volume_data_owner, volume_deleted_at,
     was_never_bound,
 };
-use crate::read::raw_observation::{RawObservation, node_of};
 use crate::resource::ClusterObject;
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 
 /// How long the deletion of a volume is remembered after its node has stopped using it.
 const DELETED_VOLUME_KEPT_MS: u64 = 10 * 60 * 1000;
@@ -53,7 +53,7 @@ enum Content {
 impl ClusterStatus {
     /// Whether `deletionPolicy: Delete` covers a claim: it is empty, or belongs to this cluster or
     /// to the one that the last recovery has ended.
-    pub fn owns_volume(&self, claim: &PersistentVolumeClaim) -> bool {
+    fn owns_volume(&self, claim: &PersistentVolumeClaim) -> bool {
         let is_own = self.founding.as_ref().is_some_and(|it| match volume_data_owner(claim) {
             Some(owner) => {
                 owner.is_of_cluster(it.cluster.unwrap_or_else(|| it.cluster_id()), Some(it.id))
@@ -239,8 +239,7 @@ pub(crate) fn deleted_volumes(
 #[cfg(test)]
 mod tests {
     use quorate_cluster::{ClusterId, Member, MemberId, Role};
-    use serde_json::json;
-    use serde_json::{Value, from_value};
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 

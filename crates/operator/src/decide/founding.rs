@@ -14,56 +14,19 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use quorate_cluster::spec::{SpecError, Storage, quantity_bytes};
 use quorate_cluster::tls::{TlsStage, TlsStatus};
-use quorate_cluster::{Founding, FoundingId, NodeName, NodePhase, Timestamp};
+use quorate_cluster::{Founding, FoundingId, NodeName, Timestamp};
 
 use crate::cluster::Cluster;
 use crate::memory::StateTimes;
-use crate::objects::naming::{
+use crate::names::{
     CLUSTER_LABEL, DEFAULT_QUOTA_ANNOTATION, FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION,
     FOUNDING_NODES_ANNOTATION, PLACE_ANNOTATION, PROTECTIONS_ANNOTATION, SET_ASIDE_AT_ANNOTATION,
     STAGE_ANNOTATION, TOKEN_ANNOTATION,
 };
-use crate::read::interpret::{self, is_scheduled, was_never_bound};
-use crate::read::raw_observation::{RawObservation, node_of};
-use crate::status::report::smallest_volume;
-use crate::status::{ClusterStatus, NodePlace};
-
-/// The stages that a founding node reaches one after the other. Only the first time counts as
-/// progress: a restarted container or the data that a node reads from its peers does not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum FoundingStage {
-    /// The founding is recorded.
-    Decided,
-    /// The claim of the node has a volume, or is getting one.
-    Bound,
-    /// The pod has a machine.
-    Scheduled,
-    /// The container was started.
-    Started,
-    /// The node has reported that it waits at the founding barrier, or got further.
-    Reported,
-}
-
-impl FoundingStage {
-    fn of(
-        claim: Option<&PersistentVolumeClaim>,
-        pod: Option<&Pod>,
-        phase: Option<NodePhase>,
-    ) -> FoundingStage {
-        let main = pod.and_then(interpret::member_container);
-        if phase.is_some_and(|phase| phase != NodePhase::Preparing) {
-            FoundingStage::Reported
-        } else if main.is_some_and(|it| it.started == Some(true) || it.restart_count > 0) {
-            FoundingStage::Started
-        } else if pod.is_some_and(is_scheduled) {
-            FoundingStage::Scheduled
-        } else if claim.is_some_and(|claim| !was_never_bound(claim)) {
-            FoundingStage::Bound
-        } else {
-            FoundingStage::Decided
-        }
-    }
-}
+use crate::readings::founding_stage::FoundingStage;
+use crate::readings::interpret::{self, is_scheduled, node_of, was_never_bound};
+use crate::readings::{RawObservation, smallest_volume};
+use crate::resource::status::{ClusterStatus, NodePlace};
 
 /// Whether the node of a place has never run: its claim has never had a volume, or its first pod
 /// was never scheduled.

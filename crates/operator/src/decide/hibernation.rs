@@ -3,7 +3,7 @@
 use quorate_plan::hibernation::{DataOnStop, Hibernation, HibernationStage};
 
 use crate::cluster::Cluster;
-use crate::read::raw_observation::{RawObservation, is_volume_being_deleted};
+use crate::readings::{RawObservation, is_volume_being_deleted};
 
 pub(crate) fn hibernation_facts(
     cluster: &Cluster,

@@ -14,15 +14,13 @@ pub(crate) mod recovery;
 pub(crate) mod restore;
 pub(crate) mod rollout;
 pub(crate) mod steps;
-#[cfg(test)]
-mod stories;
 pub(crate) mod successors;
 pub(crate) mod volume_change;
 
 use quorate_cluster::{Observed, Wanted};
 use quorate_plan::Step;
 
-use crate::read::raw_observation::RawObservation;
+use crate::readings::RawObservation;
 
 /// A planned step, with all that it was planned on.
 #[derive(Clone, Copy)]

@@ -1,8 +1,6 @@
 //! Detects a second operator that manages the same cluster and runs its members with another image,
 //! and keeps the two from reverting each other's changes.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::Timestamp;
 use quorate_cluster::spec::Engine;
@@ -10,33 +8,16 @@ use quorate_plan::report::ProblemKind;
 use quorate_plan::report::kubernetes::OtherOperator;
 
 use crate::cluster::Cluster;
-use crate::memory::Memory;
+use crate::memory::{Memory, OtherOperatorCheck};
+use crate::objects::build::ObjectBuilder;
 use crate::objects::template::COPY_CONTAINER;
-use crate::read::interpret;
-use crate::read::raw_observation::RawObservation;
-use crate::status::NodePlace;
+use crate::readings::{RawObservation, interpret};
+use crate::resource::status::NodePlace;
 
 /// The largest difference between the clocks of two machines that is allowed for.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 /// How long a pod of the other operator is left alone.
 const OTHER_OPERATOR_TRUCE_MS: u64 = 10 * 60 * 1000;
-
-/// What tells the pods of this operator from those of another one.
-pub(crate) struct OtherOperatorCheck {
-    /// When this executor was created, by the wall clock.
-    executor_created_at: Timestamp,
-    /// The UID of the last pod that this executor has created under each name.
-    pub(crate) own_pods: BTreeMap<String, String>,
-    /// When the report about another operator was last removed from the status, because this
-    /// operator does not see one.
-    cleared_at: Option<Timestamp>,
-}
-
-impl OtherOperatorCheck {
-    pub(crate) fn new(executor_created_at: Timestamp) -> Self {
-        OtherOperatorCheck { executor_created_at, own_pods: BTreeMap::new(), cleared_at: None }
-    }
-}
 
 /// Looks for pods of another operator. If there are any, `other_operator` is set.
 pub(crate) fn detect_other_operator(cluster: &Cluster, memory: &mut Memory, raw: &RawObservation) {
@@ -104,7 +85,7 @@ pub(crate) fn is_left_to_other_operator(
     let image = raw.pods.get(&place.pod).and_then(|it| operators_image(cluster, it));
     was_made_by_other_operator(cluster, &memory.operator_check, place, raw)
         || memory.problems.other_operator.is_some()
-            && image.is_some_and(|it| it != cluster.builder().node_image)
+            && image.is_some_and(|it| it != ObjectBuilder::of(cluster).node_image)
 }
 
 /// The same as [`is_from_other_operator`], for the pod at a place.
@@ -138,6 +119,6 @@ pub(crate) fn is_from_other_operator(
     };
     let is_recent = |at: Timestamp| now.since(at) < OTHER_OPERATOR_TRUCE_MS;
     operators_image(cluster, pod)
-        .is_some_and(|it| it != cluster.node_image && it != cluster.builder().node_image)
+        .is_some_and(|it| it != cluster.node_image && it != ObjectBuilder::of(cluster).node_image)
         && created_at.is_some_and(|at| is_recent(at) && is_foreign(at))
 }

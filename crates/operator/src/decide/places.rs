@@ -1,13 +1,18 @@
 //! Chooses the places of new members. A place is the pod name and the volume of one member.
 
+use quorate_cluster::NodeName;
 use quorate_cluster::spec::Storage;
 
 use crate::cluster::Cluster;
 use crate::error::PodsError;
-use crate::objects::naming::new_place;
-use crate::read::interpret::is_termination_overdue;
-use crate::read::raw_observation::{RawObservation, is_member_removed, is_volume_unreachable};
-use crate::status::NodePlace;
+use crate::readings::interpret::is_termination_overdue;
+use crate::readings::{RawObservation, is_member_removed, is_volume_unreachable};
+use crate::resource::status::NodePlace;
+
+/// The characters of the random part of a pod name. There are no vowels, so that it never forms a
+/// word.
+const POD_SUFFIX_CHARACTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const POD_SUFFIX_LENGTH: usize = 5;
 
 /// Chooses a place for each wanted node that has none, or whose member was removed and whose
 /// pod is gone or on a machine that does not answer. The place is not written into the status
@@ -68,4 +73,26 @@ fn needs_new_place(cluster: &Cluster, place: &NodePlace, raw: &RawObservation) -
     let is_gone =
         || raw.pods.get(&place.pod).is_none_or(|pod| is_termination_overdue(pod, raw.now));
     is_member_removed(cluster, place, raw) && (is_gone() || is_volume_unreachable(place, raw))
+}
+
+/// Chooses a place for a new member of a node, which always gets a new pod name (safety 22). `volume`
+/// is an existing claim that is used again; without one, a new claim gets the name of the pod if
+/// `keeps_data` is true, and the data is stored in the pod itself otherwise.
+pub(crate) fn new_place(
+    node: &NodeName,
+    random: u64,
+    volume: Option<String>,
+    keeps_data: bool,
+) -> NodePlace {
+    let base = POD_SUFFIX_CHARACTERS.len() as u64;
+    let mut pod = format!("{node}-");
+    let mut digits = random;
+    for _ in 0..POD_SUFFIX_LENGTH {
+        let index = usize::try_from(digits % base).unwrap_or_default();
+        pod.push(char::from(POD_SUFFIX_CHARACTERS[index]));
+        digits /= base;
+    }
+
+    let volume = volume.or_else(|| keeps_data.then(|| pod.clone()));
+    NodePlace { pod, volume, ..NodePlace::default() }
 }

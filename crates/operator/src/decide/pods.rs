@@ -1,15 +1,19 @@
-//! Decides whether the pod of a node that is to be started has to make way for a new one.
+//! Decides whether the pod of a node is outdated, and whether it has to make way for a new one when the
+//! node is to be started.
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_cluster::Timestamp;
-use quorate_cluster::render::NodeConfig;
+use kube::ResourceExt;
+use quorate_cluster::render::{self, NodeConfig};
+use quorate_cluster::{NodeName, Timestamp, Wanted};
 
-use super::other_operator::{OtherOperatorCheck, is_from_other_operator};
+use super::founding::is_claim_outdated;
+use super::other_operator::is_from_other_operator;
 use crate::cluster::Cluster;
-use crate::objects::build::PodStart;
-use crate::objects::naming::{DIGEST_ANNOTATION, MEMBER_ID_ANNOTATION, RESTARTED_AT_ANNOTATION};
-use crate::read::interpret;
-use crate::status::NodePlace;
+use crate::memory::OtherOperatorCheck;
+use crate::names::{DIGEST_ANNOTATION, MEMBER_ID_ANNOTATION, RESTARTED_AT_ANNOTATION};
+use crate::objects::build::{ObjectBuilder, PodStart};
+use crate::readings::{RawObservation, interpret};
+use crate::resource::status::NodePlace;
 
 /// If a container ended longer ago than this and does not run, its pod is deleted and created
 /// again. Until then, the kubelet restarts it, with pauses that grow each time.
@@ -20,6 +24,35 @@ const MAX_BACKOFF_WITH_DATA_MS: u64 = 60_000;
 /// A pod that has ended is created again only at this age, because a kubelet that rejects it would
 /// reject the next one at once too.
 const MIN_ENDED_POD_AGE_MS: u64 = 5_000;
+
+/// Whether a pod differs from the one that would be created now.
+pub(crate) fn is_pod_outdated(
+    cluster: &Cluster,
+    wanted: &Wanted,
+    name: &NodeName,
+    place: &NodePlace,
+    raw: &RawObservation,
+) -> bool {
+    let Some(pod) = raw.pods.get(&place.pod) else { return false };
+    if !wanted.nodes.contains_key(name) {
+        return false;
+    }
+
+    let builder = ObjectBuilder::of(cluster);
+    let config = builder.pod_config(render::node_config(wanted, &[], name, ""));
+    if !builder.is_current_digest(pod.annotations().get(DIGEST_ANNOTATION), &config) {
+        return true;
+    }
+
+    let restarted_at = pod.annotations().get(RESTARTED_AT_ANNOTATION);
+    if wanted.rollout.asks_for_restart(restarted_at.map(String::as_str)) {
+        return true;
+    }
+
+    let founding = cluster.status().founding.as_ref();
+    let is_founded = founding.is_some_and(|founding| founding.cluster.is_some());
+    !is_founded && is_claim_outdated(cluster, place, raw)
+}
 
 /// Whether a pod has to be deleted, because it would not run what is wanted now. A pod that the kubelet
 /// restarts by itself stays. A pod that has its data in itself is deleted only while a quorum answers
@@ -43,7 +76,8 @@ pub(crate) fn is_pod_obsolete(
         return false;
     }
     let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
-    let is_outdated = !cluster.builder().is_current_digest(annotation(DIGEST_ANNOTATION), config)
+    let is_outdated = !ObjectBuilder::of(cluster)
+        .is_current_digest(annotation(DIGEST_ANNOTATION), config)
         || cluster
             .object
             .spec

@@ -1,61 +1,16 @@
 //! Checks a person's request to recover from a lost quorum (safety 40).
 
 use quorate_cluster::spec::SpecError;
-use quorate_plan::recovery::{LostCluster, RecoveryChoice, find_refusal};
-use serde::{Deserialize, Serialize};
+use quorate_plan::recovery::find_refusal;
 
 use super::TurnPlan;
 use crate::cluster::Cluster;
 use crate::memory::Outage;
-use crate::objects::naming::SET_ASIDE_AT_ANNOTATION;
-use crate::read::interpret::is_kept_by_recovery;
-use crate::read::raw_observation::RawObservation;
-use crate::status::{ClusterStatus, Recovery};
-
-/// On the `EtcdCluster` resource: a person's choice for a recovery, as JSON.
-pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
-
-/// The content of [`RECOVER_ANNOTATION`].
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RecoveryAnnotation {
-    /// What the person has decided.
-    #[serde(flatten)]
-    pub choice: RecoveryChoice,
-    /// Whether the person has said that no source or successor accepts writes (safety 52).
-    #[serde(default)]
-    pub is_only_writer: bool,
-}
-
-impl ClusterStatus {
-    /// Whether a recovery has ended the former cluster, and no quorum of the new one has answered.
-    pub fn is_recovering(&self) -> bool {
-        self.recovery.is_some() && self.founding.as_ref().is_none_or(|it| it.cluster.is_none())
-    }
-
-    /// The cluster that a recovery would start from: the present one once its outage has lasted, or
-    /// the former one while the last recovery has not succeeded.
-    pub fn lost_cluster(&self) -> Option<LostCluster<'_>> {
-        let earlier_recoveries = self.recovery.as_ref().map_or(0, |it| it.number);
-        let lost = match self.recovery.as_ref().filter(|_| self.is_recovering()) {
-            Some(it) => LostCluster {
-                id: it.former_cluster,
-                nodes: &it.nodes,
-                timeline: it.timeline,
-                backup_index: it.backup_index,
-                earlier_recoveries,
-            },
-            None => LostCluster {
-                id: self.cluster_id?,
-                nodes: &self.remains,
-                timeline: self.backup.as_ref().and_then(|it| it.timeline),
-                backup_index: self.backup.as_ref().and_then(|it| it.log_index),
-                earlier_recoveries,
-            },
-        };
-        (!lost.nodes.is_empty()).then_some(lost)
-    }
-}
+use crate::names::{RECOVER_ANNOTATION, SET_ASIDE_AT_ANNOTATION};
+use crate::readings::RawObservation;
+use crate::readings::interpret::is_kept_by_recovery;
+use crate::resource::recovery::RecoveryAnnotation;
+use crate::resource::status::{ClusterStatus, Recovery};
 
 /// The recovery that a request asks for; `None` if it has been carried out already.
 pub(crate) fn check_request(
@@ -135,11 +90,9 @@ pub(crate) fn check_unfinished_restore(
 
 #[cfg(test)]
 mod tests {
-    use quorate_cluster::ClusterId;
-    use quorate_cluster::FoundingId;
     use quorate_cluster::backup::BackupStatus;
-    use quorate_plan::recovery::NodeRemains;
-    use quorate_plan::recovery::SnapshotOrigin;
+    use quorate_cluster::{ClusterId, FoundingId};
+    use quorate_plan::recovery::{NodeRemains, SnapshotOrigin};
 
     use super::*;
 

@@ -6,8 +6,8 @@ use quorate_cluster::backup::RestoreStatus;
 use quorate_cluster::render::backup::STORE_VOLUME_DIR;
 
 use crate::cluster::Cluster;
-use crate::objects::backup_pods::RESTORE_CONTAINER;
-use crate::read::raw_observation::RawObservation;
+use crate::names::RESTORE_CONTAINER;
+use crate::readings::RawObservation;
 
 /// Adds the result of `spec.restore` to the founding. The kubelet may report it only after the member
 /// has answered, so it is also taken from the first pod of a cluster that is founded.

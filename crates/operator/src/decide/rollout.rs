@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
-use quorate_cluster::spec::{Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
-use quorate_cluster::standby::StandbyRecord;
+use quorate_cluster::spec::{Engine, PodTemplateSpec, ResourcesSpec};
 use quorate_cluster::{NodeName, ObservedNode, Wanted};
 use quorate_plan::report::TurnFailure;
 use quorate_reconcile::Work;
@@ -17,11 +16,9 @@ use serde_json::json;
 
 use super::other_operator::operators_image;
 use crate::cluster::{Cluster, Fallback};
+use crate::decide::pods::is_pod_outdated;
 use crate::memory::Memory;
-use crate::read::interpret;
-use crate::read::observe::is_pod_outdated;
-use crate::read::raw_observation::RawObservation;
-use crate::resource::ClusterObject;
+use crate::readings::{RawObservation, interpret};
 
 /// The fields of the spec, other than image and settings, whose change restarts the pods.
 #[derive(Serialize, Deserialize)]
@@ -29,19 +26,6 @@ use crate::resource::ClusterObject;
 struct PodFields {
     resources: Option<ResourcesSpec>,
     pod_template: PodTemplateSpec,
-}
-
-impl ClusterObject {
-    /// Set while the cluster is a standby, also after `spec.standby` was removed.
-    pub(crate) fn standby_record(&self) -> Option<&StandbyRecord> {
-        self.status.as_ref()?.rollout.as_ref()?.standby.as_ref()
-    }
-
-    /// The `spec.standby` that pods are made from.
-    pub(crate) fn standby_in_force(&self) -> Option<StandbySpec> {
-        let given = self.spec.standby.as_ref();
-        self.standby_record().and_then(|it| it.substitute(given)).or_else(|| given.cloned())
-    }
 }
 
 /// The program is the members' image, and for an upstream etcd that of Quorate after a space.

@@ -10,9 +10,9 @@ use quorate_reconcile::membership::not_now;
 use super::TurnPlan;
 use super::chores::failure_before_step;
 use crate::cluster::Cluster;
+use crate::memory::problems::taken_name_that_pods_need;
 use crate::memory::{DryRun, Memory, StateTimes};
-use crate::status::Phase;
-use crate::status::problems::taken_name_that_pods_need;
+use crate::resource::status::Phase;
 
 /// A wait that is shorter than this is not written into the status.
 const MIN_REPORTED_WAIT_MS: u64 = 2_000;

@@ -13,18 +13,11 @@ use quorate_plan::member_of;
 
 use super::TurnPlan;
 use crate::cluster::Cluster;
+use crate::decide::places::new_place;
 use crate::error::PodsError;
-use crate::objects::naming::new_place;
-use crate::read::interpret;
-use crate::read::raw_observation::{RawObservation, is_member_removed};
-use crate::status::{ClusterStatus, NodePlace, Successor};
-
-/// On the `EtcdCluster` resource: the node that is to get a new member, on a new volume.
-pub const REPLACE_ANNOTATION: &str = "quorate.dev/replace";
-/// On the `EtcdCluster` resource: the node that is to get a new member, on its present volume.
-pub(crate) const IN_PLACE_ANNOTATION: &str = "quorate.dev/replace-in-place";
-/// On the `EtcdCluster` resource: the node whose member is no longer to be replaced.
-pub(crate) const CANCEL_ANNOTATION: &str = "quorate.dev/cancel-replace";
+use crate::names::{CANCEL_ANNOTATION, IN_PLACE_ANNOTATION};
+use crate::readings::{RawObservation, interpret, is_member_removed};
+use crate::resource::status::{ClusterStatus, NodePlace, Successor};
 
 /// The reason in the status and in Events while a successor cannot be placed.
 pub(crate) const NO_PLACE: &str = "NoPlaceForSuccessor";

@@ -8,9 +8,9 @@ use quorate_cluster::{Observed, ReplaceRequest};
 use super::TurnPlan;
 use super::successors::needs_trial;
 use crate::cluster::Cluster;
-use crate::read::interpret::granted_size;
-use crate::status::problems::Problems;
-use crate::status::{ClusterStatus, NodePlace};
+use crate::memory::problems::Problems;
+use crate::readings::interpret::granted_size;
+use crate::resource::status::{ClusterStatus, NodePlace};
 
 /// The room that the write-ahead log needs beside a store and its copy.
 const LOG_BYTES: u128 = 256 << 20;

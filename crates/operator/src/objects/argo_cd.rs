@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::naming::{COMPARE_OPTIONS_ANNOTATION, SYNC_OPTIONS_ANNOTATION};
+use crate::names::{COMPARE_OPTIONS_ANNOTATION, SYNC_OPTIONS_ANNOTATION};
 
 /// The options for Argo CD that are `present`, followed by those that protect a volume and are
 /// missing; `None` if none is missing. Options that a person has set are kept as they are.

@@ -14,18 +14,15 @@ use quorate_plan::recovery::SnapshotOrigin;
 use serde_json::{Value, json};
 
 use super::build::{BuildError, ObjectBuilder, hex_digest, to_object};
-use super::naming::{
-    BACKUP_LABEL, BOOTSTRAP_CHECK_LABEL, CLUSTER_LABEL, DIGEST_ANNOTATION, STATE_PORT, secret_name,
-};
 use super::template::{container_security_context, push};
+use crate::names::{
+    BACKUP_CONTAINER, BACKUP_LABEL, BOOTSTRAP_CHECK_LABEL, CLUSTER_LABEL, DIGEST_ANNOTATION,
+    RESTORE_CONTAINER, STATE_PORT, secret_name,
+};
 
 /// On the pod of the job: the client URLs of the members. The job reads them from a file, which
 /// the kubelet keeps up to date.
 pub(crate) const ENDPOINTS_ANNOTATION: &str = "quorate.dev/endpoints";
-/// The name of the container that runs the job.
-pub const BACKUP_CONTAINER: &str = "backup";
-/// The name of the init container that makes the snapshot.
-pub(crate) const RESTORE_CONTAINER: &str = "restore";
 
 const ENDPOINTS_DIR: &str = "/etc/quorate/cluster";
 const CERTIFICATE_DIR: &str = "/etc/quorate/root";
@@ -308,7 +305,7 @@ mod tests {
     use quorate_cluster::spec::{API_VERSION, KIND};
 
     use super::*;
-    use crate::objects::naming::ObjectNames;
+    use crate::names::ObjectNames;
     use crate::resource::ClusterObject;
 
     #[test]

@@ -14,18 +14,19 @@ use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 
 use super::argo_cd::missing_argo_cd_annotations;
-use super::naming::{
+use super::template::NODE_HOME;
+use crate::cluster::Cluster;
+use crate::names::{
     CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION, NODE_LABEL, ObjectNames,
     PLACE_ANNOTATION, ROLE_LABEL, STAGE_ANNOTATION, STATE_PORT, TOKEN_ANNOTATION, client_ports,
     metrics_port, peer_port,
 };
-use super::template::NODE_HOME;
 use crate::resource::ClusterObject;
-use crate::status::NodePlace;
+use crate::resource::status::NodePlace;
 
 /// Why an object could not be made.
 #[derive(Debug, thiserror::Error)]
-pub enum BuildError {
+pub(crate) enum BuildError {
     /// A part of the spec that is passed on to Kubernetes does not have the form that Kubernetes
     /// demands.
     #[error("the spec makes no {kind} that Kubernetes knows")]
@@ -64,6 +65,15 @@ pub(crate) struct PodStart {
 }
 
 impl ObjectBuilder<'_> {
+    /// The builder for the objects that a cluster should have now.
+    pub(crate) fn of(cluster: &Cluster) -> ObjectBuilder<'_> {
+        let (spec, node_image) = match &cluster.fallback {
+            Some(fallback) => (&fallback.spec, &fallback.node_image),
+            None => (&cluster.object.spec, &cluster.node_image),
+        };
+        ObjectBuilder { names: &cluster.names, object: &cluster.object, spec, node_image }
+    }
+
     pub(crate) fn spec(&self) -> &ClusterSpec {
         self.spec
     }

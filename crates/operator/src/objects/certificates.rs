@@ -16,9 +16,9 @@ use quorate_io::tls::managed::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::naming::{ObjectNames, client_ports};
 use super::privileged_secrets::metadata_for;
 use crate::cluster::Cluster;
+use crate::names::{ObjectNames, client_ports};
 
 /// The key of a client's Secret that has the URL to connect to.
 const ENDPOINTS_KEY: &str = "endpoints";
@@ -167,6 +167,17 @@ fn certificate_spec(
         "usages": usages,
         "privateKey": {"algorithm": algorithm, "size": bits, "rotationPolicy": "Always"},
     })
+}
+
+/// The certificates and keys in a Secret.
+pub fn bundle_of(secret: &Secret) -> Bundle {
+    let mut bundle = Bundle::default();
+    for (name, content) in secret.data.iter().flatten() {
+        if Bundle::FILE_NAMES.contains(&name.as_str()) {
+            bundle.add_file(name, &content.0);
+        }
+    }
+    bundle
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Makes the Kubernetes objects of a cluster, and their names. Pure: nothing is read or written here.
+//! Makes the Kubernetes objects of a cluster. Pure: nothing is read or written here.
 
 pub(crate) mod argo_cd;
 pub(crate) mod backup_pods;
 pub(crate) mod build;
 pub(crate) mod certificates;
-pub(crate) mod naming;
 pub(crate) mod network_policy;
 pub(crate) mod privileged_secrets;
 pub(crate) mod requests;

@@ -4,9 +4,9 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use quorate_cluster::spec::NetworkPolicySpec;
 use serde_json::json;
 
-use super::build::{BuildError, to_object};
-use super::naming::{BACKUP_LABEL, CLUSTER_LABEL, client_ports, metrics_port};
+use super::build::{BuildError, ObjectBuilder, to_object};
 use crate::cluster::Cluster;
+use crate::names::{BACKUP_LABEL, CLUSTER_LABEL, client_ports, metrics_port};
 
 pub(crate) fn network_policy(
     cluster: &Cluster,
@@ -33,5 +33,6 @@ pub(crate) fn network_policy(
         "policyTypes": ["Ingress"],
         "ingress": [{"from": trusted}, {"from": clients, "ports": ports}],
     });
-    to_object("NetworkPolicy", json!({"metadata": cluster.builder().metadata(name), "spec": spec}))
+    let metadata = ObjectBuilder::of(cluster).metadata(name);
+    to_object("NetworkPolicy", json!({"metadata": metadata, "spec": spec}))
 }

@@ -9,8 +9,9 @@ use quorate_cluster::spec::{ClusterSpec, ROOT};
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Map, Value, json};
 
-use super::naming::CLUSTER_LABEL;
+use super::build::ObjectBuilder;
 use crate::cluster::Cluster;
+use crate::names::CLUSTER_LABEL;
 
 /// The fields of an object's metadata that it inherits.
 const INHERITED_FIELDS: [&str; 2] = ["labels", "annotations"];
@@ -32,7 +33,7 @@ fn is_privileged(spec: &ClusterSpec, bundle: &BundleName) -> bool {
 
 /// The metadata of an object that holds this bundle, or asks for one of its certificates.
 pub(crate) fn metadata_for(cluster: &Cluster, bundle: &BundleName, name: &str) -> Value {
-    let builder = cluster.builder();
+    let builder = ObjectBuilder::of(cluster);
     if !is_privileged(&cluster.object.spec, bundle) {
         return builder.metadata(name);
     }
@@ -135,7 +136,7 @@ mod tests {
     #[test]
     fn the_marks_that_a_former_release_has_passed_on_are_removed_and_those_of_others_stay() {
         let cluster = cluster();
-        let mut metadata = cluster.builder().metadata("c-ca");
+        let mut metadata = ObjectBuilder::of(&cluster).metadata("c-ca");
         metadata["annotations"]["left-the-spec"] = json!("*");
         metadata["annotations"]["by-hand"] = json!("*");
         metadata["managedFields"] = json!([

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 use super::backup_pods::with_restore_caller;
 use super::build::{BuildError, ObjectBuilder, PodStart, hex_digest, to_object};
-use super::naming::{
+use crate::names::{
     CLIENT_TLS_ANNOTATION, CLUSTER_LABEL, DIGEST_ANNOTATION, FIRST_START_ANNOTATION,
     MEMBER_CONTAINER, MEMBER_ID_ANNOTATION, NODE_LABEL, RESTARTED_AT_ANNOTATION, ROLE_LABEL,
     STATE_PORT, TLS_DIR, client_ports, metrics_port, peer_port, secret_name,
 };
-use crate::status::{ClusterStatus, NodePlace};
+use crate::resource::status::{ClusterStatus, NodePlace};
 
 /// The directory of a node's home in its pod.
 pub(crate) const NODE_HOME: &str = "/var/lib/quorate";
@@ -443,7 +443,7 @@ mod tests {
     use quorate_cluster::spec::{API_VERSION, KIND};
 
     use super::*;
-    use crate::objects::naming::ObjectNames;
+    use crate::names::ObjectNames;
     use crate::resource::ClusterObject;
 
     /// The digest that this release writes on the pods of a cluster. It is the same for all of

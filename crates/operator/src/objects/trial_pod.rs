@@ -15,9 +15,9 @@ use quorate_cluster::NodeName;
 use serde_json::{Value, json};
 
 use super::build::{BuildError, ObjectBuilder, PodStart, to_object};
-use super::naming::{MANAGED_BY_LABEL, MANAGER, NODE_LABEL, ROLE_LABEL, TRIAL_LABEL};
 use super::template::{PREFERRED, push};
-use crate::status::Successor;
+use crate::names::{MANAGED_BY_LABEL, MANAGER, NODE_LABEL, ROLE_LABEL, TRIAL_LABEL};
+use crate::resource::status::Successor;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 /// How much the machine of the replaced member is avoided. This is half of what the default affinity
@@ -108,14 +108,14 @@ mod tests {
 
     use super::*;
     use crate::paper::{Paper, node};
-    use crate::status::NodePlace;
+    use crate::resource::status::NodePlace;
 
     /// The preferred anti-affinity by zone of a member's pod, and that of its successor's trial.
     fn zone_terms(template: &Value) -> [Option<Value>; 2] {
         let Paper { mut cluster, wanted, .. } = Paper::new(3);
         cluster.object.spec.pod_template = serde_json::from_value(template.clone()).unwrap();
         cluster.object.metadata.uid = Some("uid".to_owned());
-        let (builder, node) = (cluster.builder(), node(1));
+        let (builder, node) = (ObjectBuilder::of(&cluster), node(1));
         let config = node_config(&wanted, &[], &node, "");
         let member = builder.pod(&node, &NodePlace::default(), &config, "", PodStart::default());
         let next = serde_json::from_value(json!({"pod": "c-1-next"})).unwrap();

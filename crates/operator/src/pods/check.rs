@@ -14,11 +14,11 @@ use crate::decide::backup::is_backup_job_missing;
 use crate::decide::budget::budgeted_members;
 use crate::error::PodsError;
 use crate::objects::supporting::SUPPORTING_OBJECTS_RECHECK_MS;
-use crate::read::interpret::is_scheduled;
 use crate::read::object_watches::{WatchReport, digest, has_supporting_problem, is_recheck_due};
 use crate::read::raw_observation::reuse_raw_observation;
-use crate::read::state_pages::StatePages;
-use crate::status::Phase;
+use crate::readings::interpret::is_scheduled;
+use crate::readings::state_pages::StatePages;
+use crate::resource::status::Phase;
 
 /// What a turn has found, in a form that is small enough to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

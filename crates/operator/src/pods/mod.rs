@@ -19,40 +19,22 @@ mod turn;
 
 use std::sync::Arc;
 
-use quorate_cluster::spec::SpecError;
+pub(crate) use self::check::{Activity, Findings};
+pub(crate) use self::turn::TurnInput;
 use quorate_io::clock::Clock;
 use quorate_reconcile::Failures;
 
 use crate::cluster::Cluster;
+use crate::error::PodsError;
 use crate::memory::Memory;
 use crate::read::Reader;
+use crate::read::object_watches::ObjectWatches;
 use crate::resource::ClusterObject;
 use crate::upgrade_gate::UpgradeGate;
 use crate::write::Writer;
 
-pub use crate::decide::recovery::{RECOVER_ANNOTATION, RecoveryAnnotation};
-pub use crate::decide::successors::REPLACE_ANNOTATION;
-pub use crate::error::PodsError;
-pub use crate::objects::backup_pods::BACKUP_CONTAINER;
-pub(crate) use crate::objects::backup_pods::RESTORE_CONTAINER;
-pub use crate::objects::build::BuildError;
-pub use crate::objects::naming::{
-    CLUSTER_LABEL, MEMBER_CONTAINER, STATE_PORT, client_ports, metrics_port, secret_name,
-    shared_server_name,
-};
-pub use crate::read::object_watches::ObjectWatches;
-pub use crate::read::secrets::bundle_of;
-pub use crate::read::state_pages::StatePages;
-pub use crate::resource::ownership::NameTaken;
-pub use crate::status::events::ProblemEvent;
-pub use crate::status::problems::Notice;
-pub use crate::write::tls::ROTATE_CA_ANNOTATION;
-pub(crate) use check::{Activity, Findings};
-pub use quorate_reconcile::metrics::SPEC_REFUSED;
-pub use turn::TurnInput;
-
 /// The executor for the pods of one cluster.
-pub struct PodExecutor {
+pub(crate) struct PodExecutor {
     cluster: Cluster,
     memory: Memory,
     reader: Reader,
@@ -63,7 +45,7 @@ impl PodExecutor {
     /// Creates the executor for the cluster that `object` describes. The members run `node_image`
     /// if the spec names no image, and are restarted for it only when `upgrades` lets them.
     /// Their certificates name the Services under `cluster_domain`.
-    pub fn new(
+    pub(crate) fn new(
         kube: kube::Client,
         object: ClusterObject,
         node_image: &str,
@@ -81,13 +63,8 @@ impl PodExecutor {
     }
 
     /// The `EtcdCluster` resource as it was last read or written.
-    pub fn object(&self) -> &ClusterObject {
+    pub(crate) fn object(&self) -> &ClusterObject {
         &self.cluster.object
-    }
-
-    /// Why the present spec is invalid; `None` if it is valid.
-    pub fn spec_error(&self) -> Option<&SpecError> {
-        self.cluster.spec_error()
     }
 
     /// Reads the `EtcdCluster` resource again. Returns `None` if it is gone, or if another one has
@@ -96,7 +73,7 @@ impl PodExecutor {
     /// # Errors
     ///
     /// [`PodsError::Api`].
-    pub async fn refresh_object(&mut self) -> Result<Option<&ClusterObject>, PodsError> {
+    pub(crate) async fn refresh_object(&mut self) -> Result<Option<&ClusterObject>, PodsError> {
         let uid = self.cluster.object.metadata.uid.clone();
         let name = &self.cluster.names.cluster;
         let found = self.reader.get::<ClusterObject>(name, "read the cluster").await?;
@@ -112,7 +89,7 @@ impl PodExecutor {
     }
 
     /// Whether a hibernation is recorded, so that the members are stopped on purpose.
-    pub fn is_hibernated(&self) -> bool {
+    pub(crate) fn is_hibernated(&self) -> bool {
         self.cluster.status().hibernated
     }
 }

@@ -4,17 +4,16 @@ use kube::ResourceExt;
 use quorate_cluster::spec::SpecError;
 use quorate_io::clock::Clock;
 use quorate_plan::report::ProblemKind;
-use quorate_reconcile::Outcome;
 use quorate_reconcile::metrics::PlatformFacts;
-use quorate_reconcile::{Failures, Work};
+use quorate_reconcile::{Failures, Outcome, Work};
 
 use super::PodExecutor;
 use crate::error::PodsError;
 use crate::memory::Memory;
+use crate::memory::announcer::ProblemEvent;
+use crate::memory::problems::Notice;
 use crate::resource::ClusterObject;
-use crate::status::events::ProblemEvent;
 use crate::status::facts::{facts_for_metrics, platform};
-use crate::status::problems::Notice;
 use crate::status::report::{refused_status, unobserved_status};
 
 impl PodExecutor {
@@ -24,20 +23,20 @@ impl PodExecutor {
     /// # Errors
     ///
     /// [`PodsError::Api`].
-    pub async fn report_refused_spec(&mut self, error: &SpecError) -> Result<(), PodsError> {
+    pub(crate) async fn report_refused_spec(&mut self, error: &SpecError) -> Result<(), PodsError> {
         let status = refused_status(&self.cluster, error, Clock.now());
         // If somebody has changed the resource meanwhile, the next turn checks the new spec.
         self.writer.write_status(&mut self.cluster, status).await.map(drop)
     }
 
     /// What has failed in the last turns.
-    pub fn failures(&mut self) -> &mut Failures {
+    pub(crate) fn failures(&mut self) -> &mut Failures {
         &mut self.memory.failures
     }
 
     /// Reports in the status that nothing is known of the cluster, and why. `watched` is the resource as its
     /// watch has delivered it.
-    pub async fn report_failed_observation(&mut self, watched: &ClusterObject) {
+    pub(crate) async fn report_failed_observation(&mut self, watched: &ClusterObject) {
         let mut written = self.write_unobserved_status().await;
         // If the resource itself cannot be read, every write would conflict with its last change.
         if let Ok(Some(_)) = written {
@@ -55,17 +54,17 @@ impl PodExecutor {
     }
 
     /// What the metrics show besides the report.
-    pub fn facts_for_metrics(&self) -> PlatformFacts {
+    pub(crate) fn facts_for_metrics(&self) -> PlatformFacts {
         facts_for_metrics(&self.cluster, &self.memory, self.writer.count())
     }
 
     /// What people should be told in an Event. Each notice is returned once.
-    pub fn take_notice(&mut self) -> Option<Notice> {
+    pub(crate) fn take_notice(&mut self) -> Option<Notice> {
         self.memory.problems.notice.take()
     }
 
     /// The Events for the problems that have begun, changed or ended since the last call.
-    pub fn take_problem_events(&mut self) -> Vec<ProblemEvent> {
+    pub(crate) fn take_problem_events(&mut self) -> Vec<ProblemEvent> {
         let Memory { problems, failures, .. } = &mut self.memory;
         let mut events = problems.announcer.announce(self.cluster.status());
         let unwritten =

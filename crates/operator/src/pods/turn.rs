@@ -29,20 +29,23 @@ use crate::decide::chores::BEFORE_PRUNING;
 use crate::decide::hibernation::hibernation_facts;
 use crate::decide::other_operator::note_removed_report;
 use crate::decide::places::choose_places;
+use crate::decide::pods::is_pod_outdated;
 use crate::decide::rollout::find_fallback;
 use crate::decide::steps::{find_refusal, is_short_wait, refused_pods};
 use crate::error::PodsError;
+use crate::objects::build::ObjectBuilder;
+use crate::observation::build_observation;
 use crate::read::auth::read_passwords_if_due;
 use crate::read::backup::{may_backup_job_run, poll_backup_job};
 use crate::read::namespace::note_namespace_deletion;
-use crate::read::observe::{build_observation, is_pod_outdated};
 use crate::read::random;
-use crate::read::raw_observation::{RawObservation, read_raw_observation};
+use crate::read::raw_observation::read_raw_observation;
 use crate::read::remains::read_remains_if_due;
-use crate::read::state_pages::StatePages;
+use crate::readings::RawObservation;
+use crate::readings::state_pages::StatePages;
+use crate::resource::status::{ClusterStatus, Phase};
 use crate::status::facts::facts;
 use crate::status::report::build_status;
-use crate::status::{ClusterStatus, Phase};
 use crate::write::act::{change_nodes, record_step};
 use crate::write::backup::reconcile_backup_job;
 use crate::write::dry_run::try_next_pods;
@@ -59,7 +62,7 @@ const READ_AGAIN: &str = "what has changed is read again first";
 
 /// What a turn begins with: all that was read for it, and the resolved spec.
 #[derive(Debug)]
-pub struct TurnInput {
+pub(crate) struct TurnInput {
     pub(super) wanted: Wanted,
     pub(super) raw: Arc<RawObservation>,
     /// Whether the pods and claims in `raw` were read in an earlier turn, which makes this turn a
@@ -69,7 +72,7 @@ pub struct TurnInput {
 
 impl TurnInput {
     /// The state pages on which a change can be waited for; `None` if there are none.
-    pub fn into_state_pages(self) -> Option<StatePages> {
+    pub(crate) fn into_state_pages(self) -> Option<StatePages> {
         self.raw.state_pages.clone()
     }
 }
@@ -81,7 +84,7 @@ impl PodExecutor {
     /// # Errors
     ///
     /// [`PodsError`]. It is [`PodsError::Spec`] if the spec cannot be resolved.
-    pub async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
+    pub(crate) async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
         let PodExecutor { cluster, memory, reader, .. } = self;
         cluster.fallback = find_fallback(cluster);
         if !cluster.status().hibernated {
@@ -123,7 +126,7 @@ impl PodExecutor {
     /// # Errors
     ///
     /// [`PodsError`]. Nothing has to be undone, because the next turn reads the state again.
-    pub async fn take_turn(&mut self, input: &TurnInput) -> Result<Turn, PodsError> {
+    pub(crate) async fn take_turn(&mut self, input: &TurnInput) -> Result<Turn, PodsError> {
         self.memory.cache.has_unrecorded_verdict = false;
         let mut executor = PodTurn { pods: self, input, failures_of_check: Failures::default() };
         let mut turn = Box::pin(quorate_reconcile::take_turn_or_hibernate(&mut executor)).await?;
@@ -290,16 +293,17 @@ impl Nodes for PodTurn<'_> {
     ) -> Result<Option<Outcome>, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let plan = self.input.plan(seen, step);
-        let has_new_slot = memory.upgrades.follow(&cluster.object, plan);
+        let has_new_slot = memory.upgrades.follow(&cluster.object, plan.seen, step);
         if has_new_slot || self.input.has_reused_objects {
             let has_work = has_new_slot || !step.is_passive();
             return Ok(Some(if has_work { not_now(READ_AGAIN) } else { Outcome::Done }));
         }
-        let was_restoring = cluster.builder().snapshot_origin().is_some();
+        let was_restoring = ObjectBuilder::of(cluster).snapshot_origin().is_some();
         Box::pin(do_housekeeping(cluster, memory, reader, writer, plan)).await;
         // Recording the cluster's ID ends a restore and outdates the pod that ran it. A cluster of
         // one member would otherwise be called ready just before that member is restarted.
-        let has_restore_ended = was_restoring && cluster.builder().snapshot_origin().is_none();
+        let has_restore_ended =
+            was_restoring && ObjectBuilder::of(cluster).snapshot_origin().is_none();
         if has_restore_ended && *step == Step::Done {
             return Ok(Some(not_now(READ_AGAIN)));
         }

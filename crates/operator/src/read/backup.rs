@@ -6,10 +6,10 @@ use quorate_io::clock::Clock;
 use quorate_reconcile::backup::BackupReport;
 
 use super::Reader;
-use super::interpret::is_termination_overdue;
 use crate::cluster::Cluster;
 use crate::memory::BackupJob;
-use crate::objects::naming::BACKUP_LABEL;
+use crate::names::BACKUP_LABEL;
+use crate::readings::interpret::is_termination_overdue;
 
 /// How often the job is asked for its state at most, and its pod is read while it does not answer.
 pub(crate) const POLL_INTERVAL_MS: u64 = 1_500;

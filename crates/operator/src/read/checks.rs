@@ -9,13 +9,12 @@ use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::Reader;
-use super::interpret::{self, is_termination_overdue};
-use super::raw_observation::pod_address;
 use super::state_pages::read_report;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
-use crate::objects::naming::SET_ASIDE_AT_ANNOTATION;
-use crate::status::NodePlace;
+use crate::names::SET_ASIDE_AT_ANNOTATION;
+use crate::readings::interpret::{self, is_termination_overdue, pod_address};
+use crate::resource::status::NodePlace;
 
 /// Why no new cluster may be founded: pods or data of an earlier one are still there. `None` if
 /// there are none.

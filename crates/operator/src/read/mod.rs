@@ -1,22 +1,16 @@
-//! Reads from the API server and from the members, and turns what was read into facts. Nothing is
-//! written here.
+//! Reads from the API server and from the members. Nothing is written here.
 
 pub(crate) mod auth;
 pub(crate) mod backup;
-pub(crate) mod change_trial;
 pub(crate) mod checks;
-pub(crate) mod future_times;
-pub(crate) mod interpret;
 pub(crate) mod machines;
 pub(crate) mod namespace;
 pub(crate) mod object_watches;
-pub(crate) mod observe;
-pub(crate) mod peer_view;
 pub(crate) mod raw_observation;
 pub(crate) mod remains;
 pub(crate) mod secrets;
 pub(crate) mod state_pages;
-mod unstarted_pods;
+mod traffic;
 mod watch_health;
 
 use std::sync::Arc;

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 
 use super::Reader;
-use super::raw_observation::RawObservation;
 use crate::cluster::Cluster;
-use crate::status::problems::Problems;
+use crate::memory::problems::Problems;
+use crate::readings::RawObservation;
 
 /// How often the namespace is read while a disturbance lasts.
 const NAMESPACE_RECHECK_MS: u64 = 60_000;

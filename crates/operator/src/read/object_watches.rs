@@ -34,7 +34,7 @@ use super::machines::is_out_of_service;
 use super::watch_health::{WatchHealth, monitored_watch};
 use crate::cluster::Cluster;
 use crate::memory::Memory;
-use crate::objects::naming::{BACKUP_LABEL, CLUSTER_LABEL, TRIAL_LABEL};
+use crate::names::{BACKUP_LABEL, CLUSTER_LABEL, TRIAL_LABEL};
 use crate::resource::ClusterObject;
 
 /// After this time, objects are read again even if no watch has reported a change.
@@ -137,7 +137,7 @@ impl Changes {
 }
 
 /// What the watches of one operator have seen.
-pub struct ObjectWatches {
+pub(crate) struct ObjectWatches {
     pub(crate) covers_secrets: bool,
     changes: Mutex<Changes>,
     wakeups: broadcast::Sender<Wakeup>,

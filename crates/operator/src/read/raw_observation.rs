@@ -1,5 +1,5 @@
 //! Reads all that one turn needs from the API server and from the members in their pods. Only what
-//! the reading itself needs is concluded here, such as which pods run; `observe.rs` concludes the
+//! the reading itself needs is concluded here, such as which pods run; `observation` concludes the
 //! rest. Each node reports its state on an HTTP page, its state page.
 //!
 //! A member or a node that does not answer leaves a gap. A failure of the API server fails the
@@ -12,79 +12,30 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use quorate_client::{ClientError, Status, TimeLimit};
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{
-    CallRefusal, MemberList, NodeName, NodeReport, Process, ReadResult, RefusalKind, Timestamp,
-    quorum,
-};
+use quorate_cluster::{CallRefusal, NodeName, Process, RefusalKind, quorum};
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 use serde::{Deserialize, Serialize};
 
 use super::Reader;
-use super::future_times::{date_metadata, date_pod};
-use super::interpret::{self, PodState};
 use super::machines::{MachineFindings, find_unreachable_volumes};
-use super::peer_view::{Traffic, read_traffic};
-use super::state_pages::StatePages;
+use super::state_pages::read_state_pages;
+use super::traffic::read_traffic;
 use crate::cluster::Cluster;
 use crate::decide::chores;
 use crate::error::PodsError;
 use crate::memory::{ClusterTls, Memory};
-use crate::objects::naming::{CLIENT_TLS_ANNOTATION, NODE_LABEL, peer_port};
-use crate::status::NodePlace;
+use crate::names::{CLIENT_TLS_ANNOTATION, peer_port};
+use crate::readings::RawObservation;
+use crate::readings::future_times::{date_metadata, date_pod};
+use crate::readings::interpret::{self, client_port, pod_address};
+use crate::readings::state_pages::StatePages;
 
 /// The pods and the volume claims of a cluster, by name.
 #[derive(Debug, Serialize, Deserialize)]
 struct ApiObjects {
     pods: BTreeMap<String, Pod>,
     claims: BTreeMap<String, PersistentVolumeClaim>,
-}
-
-/// All that was read in one turn, with the few conclusions that the reading itself needs.
-#[derive(Debug)]
-pub(crate) struct RawObservation {
-    /// The wall clock, by which Kubernetes dates its objects.
-    pub(crate) now: Timestamp,
-    /// The steady clock, for measuring how long a state lasts: setting the wall clock must neither
-    /// end a dwell nor prolong it.
-    pub(crate) steady_now: Timestamp,
-    /// The pods of the cluster, by name.
-    pub(crate) pods: BTreeMap<String, Pod>,
-    /// The volume claims of the cluster, by name.
-    pub(crate) claims: BTreeMap<String, PersistentVolumeClaim>,
-    /// Claims whose volumes are on machines that no longer exist.
-    pub(crate) unreachable_volumes: BTreeSet<String>,
-    /// The state pages of the nodes that answered.
-    pub(crate) reports: BTreeMap<NodeName, NodeReport>,
-    /// What the pod of each node tells.
-    pub(crate) pod_states: BTreeMap<NodeName, PodState>,
-    /// The state pages on which a change can be waited for; `None` if there are none.
-    pub(crate) state_pages: Option<StatePages>,
-    /// The client URLs of the nodes that run.
-    pub(crate) client_urls: BTreeMap<NodeName, String>,
-    /// The Status answers of the members that answered.
-    pub(crate) statuses: BTreeMap<NodeName, Status>,
-    /// The client URLs of the members that follow a leader. They can read and change the member
-    /// list.
-    pub(crate) endpoints: Vec<String>,
-    /// Nodes that do not answer their clients for a known reason other than a fault. Their
-    /// unhealthy time starts over.
-    pub(crate) dwell_exempt: BTreeSet<NodeName>,
-    /// The nodes whose pods are ready, and to whose members no connection can be made from here.
-    pub(crate) unreachable: BTreeSet<NodeName>,
-    /// What the leader has received from such members, also if their kubelets have fallen silent since.
-    pub(crate) traffic: BTreeMap<NodeName, Traffic>,
-    /// The member list, if a quorum confirmed it.
-    pub(crate) members: ReadResult<MemberList>,
-}
-
-impl RawObservation {
-    /// A volume claim, unless its volume is lost or on a machine that no longer exists.
-    pub(crate) fn usable_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
-        let claim = self.claims.get(name)?;
-        (!interpret::is_volume_lost(claim) && !self.unreachable_volumes.contains(name))
-            .then_some(claim)
-    }
 }
 
 /// Reads the pods and the claims of the cluster from the API server.
@@ -168,7 +119,7 @@ async fn ask_members(
         .collect();
     let pages = match unchanged_pages {
         Some(pages) => pages.clone(),
-        None => StatePages::read(&addresses).await,
+        None => read_state_pages(&addresses).await,
     };
     let reports = pages.reports();
     let state_pages = pages.into_watchable();
@@ -290,53 +241,4 @@ fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {
     // These are never read, and would take most of the object's memory.
     object.meta_mut().managed_fields = None;
     Some((object.meta().name.clone()?, object))
-}
-
-/// The IP address of a pod; `None` once the pod has ended, because another pod may have its address
-/// by then.
-pub(crate) fn pod_address(pod: &Pod) -> Option<String> {
-    if interpret::has_ended(pod) {
-        return None;
-    }
-    let ip = pod.status.as_ref()?.pod_ip.clone().filter(|ip| !ip.is_empty())?;
-    Some(if ip.contains(':') { format!("[{ip}]") } else { ip })
-}
-
-/// The client port of the pod's member. The spec may name another one by now.
-pub(crate) fn client_port(pod: &Pod) -> Option<i32> {
-    let containers = pod.spec.iter().flat_map(|s| &s.containers);
-    let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    ports.into_iter().find(|p| p.name.as_deref() == Some("client")).map(|p| p.container_port)
-}
-
-/// The node that a pod or a claim belongs to.
-pub(crate) fn node_of<K: ResourceExt>(object: &K) -> Option<NodeName> {
-    object.labels().get(NODE_LABEL).cloned().map(NodeName)
-}
-
-/// Whether the member that this place was made for has been removed from the cluster.
-pub(crate) fn is_member_removed(
-    cluster: &Cluster,
-    place: &NodePlace,
-    raw: &RawObservation,
-) -> bool {
-    let Some(list) = raw.members.known() else { return false };
-    // The member has to be known. The peer URL alone is not enough, because it may have changed
-    // with the spec.
-    let Some(member) = cluster.member_of(place) else { return false };
-    let url = cluster.names.member_addresses(&cluster.object.spec, &place.pod).peer_url;
-    let is_here = |it: &String| with_scheme(it, false) == url;
-    place.started && list.members.iter().all(|m| m.id != member && !m.peer_urls.iter().any(is_here))
-}
-
-/// Whether the volume of a place is on a machine that no longer exists.
-pub(crate) fn is_volume_unreachable(place: &NodePlace, raw: &RawObservation) -> bool {
-    place.volume.as_ref().is_some_and(|volume| raw.unreachable_volumes.contains(volume))
-}
-
-/// Whether somebody has deleted the claim that a node uses. Kubernetes removes it together with the
-/// node's pod.
-pub(crate) fn is_volume_being_deleted(place: &NodePlace, raw: &RawObservation) -> bool {
-    let claim = place.volume.as_ref().and_then(|volume| raw.claims.get(volume));
-    claim.is_some_and(|claim| interpret::volume_deleted_at(claim).is_some())
 }

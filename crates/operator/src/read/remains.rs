@@ -8,12 +8,13 @@ use quorate_cluster::{ClusterId, Disk, NodeLog, NodeName, ObservedNode, Process}
 use quorate_plan::Step;
 use quorate_plan::recovery::NodeRemains;
 
-use super::raw_observation::{RawObservation, pod_address};
 use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::memory::Outage;
-use crate::objects::naming::STATE_PORT;
-use crate::status::NodePlace;
+use crate::names::STATE_PORT;
+use crate::readings::RawObservation;
+use crate::readings::interpret::pod_address;
+use crate::resource::status::NodePlace;
 
 /// How long no quorum has to answer before the logs are read, and how often that is repeated.
 const OUTAGE_MS: u64 = 10_000;

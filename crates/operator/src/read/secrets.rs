@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Secret;
-use quorate_io::tls::managed::{Bundle, BundleName, Bundles};
+use quorate_io::tls::managed::{BundleName, Bundles};
 
 use super::Reader;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
-use crate::objects::naming::secret_name;
+use crate::names::secret_name;
+use crate::objects::certificates::bundle_of;
 
 /// The Secrets of the bundles that exist.
 pub(crate) struct StoredSecrets(pub(crate) BTreeMap<BundleName, Secret>);
@@ -17,17 +18,6 @@ impl StoredSecrets {
     pub(crate) fn bundles(&self) -> Bundles {
         Bundles(self.0.iter().map(|(name, secret)| (name.clone(), bundle_of(secret))).collect())
     }
-}
-
-/// The certificates and keys in a Secret.
-pub fn bundle_of(secret: &Secret) -> Bundle {
-    let mut bundle = Bundle::default();
-    for (name, content) in secret.data.iter().flatten() {
-        if Bundle::FILE_NAMES.contains(&name.as_str()) {
-            bundle.add_file(name, &content.0);
-        }
-    }
-    bundle
 }
 
 pub(crate) async fn read_secret(reader: &Reader, name: &str) -> Result<Option<Secret>, PodsError> {

@@ -10,63 +10,26 @@ use quorate_client::{TimeLimit, peer};
 use quorate_cluster::{NodeName, NodeReport};
 use quorate_io::clock::Clock;
 
-use crate::objects::naming::STATE_PORT;
+use crate::names::STATE_PORT;
+use crate::readings::state_pages::{StatePage, StatePages};
 
 /// How long a node may delay its answer while its state page does not change.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The state pages of the nodes that answered, as they were when they were read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StatePages(Box<[(NodeName, StatePage)]>);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct StatePage {
-    url: String,
-    report: NodeReport,
-    /// `None` if the node does not support waiting for a change.
-    etag: Option<String>,
+/// Reads the pages of the nodes at these IP addresses.
+pub(super) async fn read_state_pages(addresses: &BTreeMap<NodeName, String>) -> StatePages {
+    let calls = addresses.iter().map(|(node, address)| async move {
+        let page = read_page(state_page_url(address)).await?;
+        Some((node.clone(), page))
+    });
+    let by_node = join_all(calls).await.into_iter().flatten().collect();
+    StatePages { by_node }
 }
 
-impl StatePages {
-    /// Reads the pages of the nodes at these IP addresses.
-    pub(crate) async fn read(addresses: &BTreeMap<NodeName, String>) -> StatePages {
-        let calls = addresses.iter().map(|(node, address)| async move {
-            Some((node.clone(), read_page(state_page_url(address)).await?))
-        });
-        StatePages(join_all(calls).await.into_iter().flatten().collect())
-    }
-
-    /// What each node reported.
-    pub(crate) fn reports(&self) -> BTreeMap<NodeName, NodeReport> {
-        self.0.iter().map(|(node, page)| (node.clone(), page.report.clone())).collect()
-    }
-
-    /// Whether [`StatePages::wait_for_change`] notices every change in a cluster of `node_count`
-    /// nodes.
-    pub(crate) fn cover_all_nodes(&self, node_count: usize) -> bool {
-        node_count > 0 && self.0.iter().filter(|(_, it)| it.etag.is_some()).count() == node_count
-    }
-
-    /// The pages on which a change can be waited for; `None` if there are none.
-    pub(crate) fn into_watchable(self) -> Option<StatePages> {
-        let pages: Box<[_]> = self.0.into_iter().filter(|(_, it)| it.etag.is_some()).collect();
-        (!pages.is_empty()).then_some(StatePages(pages))
-    }
-
-    /// Waits until one of the pages changes or can no longer be read.
-    pub async fn wait_for_change(self) {
-        select_all(self.0.into_iter().map(|(_, page)| Box::pin(wait_for_new_etag(page)))).await;
-    }
-}
-
-#[cfg(test)]
-impl StatePages {
-    /// One page without an `ETag`, for which a wait ends without a call.
-    pub(crate) fn that_change_at_once() -> StatePages {
-        let report = serde_json::from_str(r#"{"phase": "running"}"#).unwrap();
-        let page = StatePage { url: String::new(), report, etag: None };
-        StatePages(Box::new([(NodeName("c-0".into()), page)]))
-    }
+/// Waits until one of the pages changes or can no longer be read.
+pub(crate) async fn wait_for_change(pages: StatePages) {
+    let waits = pages.by_node.into_iter().map(|(_, page)| Box::pin(wait_for_new_etag(page)));
+    select_all(waits).await;
 }
 
 /// Reads the state page of one node; `None` if it does not answer.

@@ -7,7 +7,7 @@ use quorate_cluster::spec::{
 use quorate_cluster::tls::{TlsMode, TlsStage};
 use quorate_cluster::{Defaults, Founding};
 
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 
 const MIB: u64 = 1 << 20;
 /// What a volume needs for the log, whatever the size of the store (docs/storage.md).

@@ -4,20 +4,22 @@
 pub(crate) mod defaults;
 pub(crate) mod ownership;
 pub(crate) mod passed_on;
+pub mod recovery;
 pub(crate) mod spec_in_force;
-#[cfg(test)]
-mod stories;
+pub mod status;
+mod status_encoding;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Resource;
-use quorate_cluster::spec::{API_VERSION, ClusterSpec, EtcdCluster, KIND, Metadata};
+use kube::{Resource, ResourceExt};
+use quorate_cluster::spec::{API_VERSION, ClusterSpec, EtcdCluster, KIND, Metadata, StandbySpec};
+use quorate_cluster::standby::StandbyRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::status::ClusterStatus;
+use self::status::ClusterStatus;
 
 /// An `EtcdCluster` resource in Kubernetes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,6 +42,23 @@ impl ClusterObject {
     pub(crate) fn status_or_empty(&self) -> &ClusterStatus {
         static EMPTY: LazyLock<ClusterStatus> = LazyLock::new(ClusterStatus::default);
         self.status.as_ref().unwrap_or(&EMPTY)
+    }
+
+    /// `NAMESPACE/NAME`, by which one operator tells its clusters apart.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}", self.namespace().unwrap_or_default(), self.name_any())
+    }
+
+    /// Set while the cluster is a standby, also after `spec.standby` was removed.
+    pub(crate) fn standby_record(&self) -> Option<&StandbyRecord> {
+        self.status.as_ref()?.rollout.as_ref()?.standby.as_ref()
+    }
+
+    /// The `spec.standby` that pods are made from.
+    pub(crate) fn standby_in_force(&self) -> Option<StandbySpec> {
+        let given = self.spec.standby.as_ref();
+        let substitute = self.standby_record().and_then(|record| record.substitute(given));
+        substitute.or_else(|| given.cloned())
     }
 
     /// The same cluster in the form of a cluster file.

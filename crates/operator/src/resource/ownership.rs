@@ -12,8 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ClusterObject;
-use crate::error::PodsError;
-use crate::objects::naming::{
+use crate::names::{
     BACKUP_LABEL, CLUSTER_LABEL, MANAGED_BY_LABEL, MANAGER, NODE_LABEL, PLACE_ANNOTATION,
     TRIAL_LABEL,
 };
@@ -21,7 +20,7 @@ use crate::objects::naming::{
 /// An object of somebody else has a name that the cluster needs. It is left as it is.
 #[derive(Debug, thiserror::Error)]
 #[error("{}; {}", self.cause(), self.fix())]
-pub struct NameTaken {
+pub(crate) struct NameTaken {
     kind: String,
     name: String,
 }
@@ -75,8 +74,8 @@ impl ClusterObject {
         }
     }
 
-    pub(crate) fn check_ownership<K: Object>(&self, object: &K) -> Result<(), PodsError> {
-        if self.owns(object) { Ok(()) } else { Err(NameTaken::by(object).into()) }
+    pub(crate) fn check_ownership<K: Object>(&self, object: &K) -> Result<(), NameTaken> {
+        if self.owns(object) { Ok(()) } else { Err(NameTaken::by(object)) }
     }
 
     /// Whether an object has no controller, or an earlier resource of this name.

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::defaults::with_defaults;
 use super::{ClusterObject, passed_on};
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 
 /// The largest spec, as JSON. The resource holds it twice, and has to stay within the 1.5 MiB of
 /// Kubernetes' etcd. `kubectl apply` has the same limit.

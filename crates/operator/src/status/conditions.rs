@@ -8,7 +8,7 @@ use quorate_cluster::{Observed, ReadResult, Timestamp};
 use quorate_plan::Step;
 use quorate_plan::report::{NodeHealth, ProblemKind as Kind, ProblemView, Report};
 
-use super::{Blocked, ClusterStatus, Phase, to_kubernetes_time};
+use crate::resource::status::{Blocked, ClusterStatus, Phase, to_kubernetes_time};
 
 /// The problems that make a cluster `Degraded` without blocking it, the most important one first.
 const DEGRADING: [Kind; 10] = [

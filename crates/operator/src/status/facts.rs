@@ -11,16 +11,15 @@ use quorate_plan::report::kubernetes::{
 use quorate_plan::report::{Facts, Platform, Resource, ServiceStatus, Shutdown};
 use quorate_reconcile::metrics::PlatformFacts;
 
-use super::availability::Availability;
-use super::{ClusterStatus, from_kubernetes_time};
 use crate::cluster::Cluster;
 use crate::decide::backup::backups;
 use crate::decide::claims::foreign_claims;
 use crate::decide::successors::needs_trial;
 use crate::memory::Memory;
-use crate::read::interpret;
-use crate::read::observe::pod_wait_reasons;
-use crate::read::raw_observation::RawObservation;
+use crate::memory::availability::Availability;
+use crate::observation::pod_wait_reasons;
+use crate::readings::{RawObservation, interpret};
+use crate::resource::status::{ClusterStatus, from_kubernetes_time};
 
 /// All that the operator knows of a cluster besides the planner's observation.
 pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> Facts {

@@ -18,8 +18,8 @@ use quorate_plan::report::{
 
 use super::facts::away_since;
 use super::verdict::{CheckedStatus, Sighting};
-use super::{ClusterStatus, MemberStatus, Phase, from_kubernetes_time};
 use crate::resource::ClusterObject;
+use crate::resource::status::{ClusterStatus, MemberStatus, Phase, from_kubernetes_time};
 
 /// `status.problems`, and all that it lacks.
 pub(super) fn problems(

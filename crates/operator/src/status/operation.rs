@@ -7,11 +7,11 @@ use quorate_plan::{RemoveReason, Step, StopReason, StoreProblem, WaitReason, rea
 use quorate_reconcile::Failures;
 
 use super::facts::nodes_awaiting_trial;
-use super::{Operation, from_kubernetes_time, to_kubernetes_time};
 use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::decide::chores::failure_before_ready;
-use crate::read::observe::pod_wait_reasons;
+use crate::observation::pod_wait_reasons;
+use crate::resource::status::{Operation, from_kubernetes_time, to_kubernetes_time};
 
 /// The operation while this step is carried out; `None` if the operator does nothing.
 pub(super) fn operation(

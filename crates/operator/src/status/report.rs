@@ -1,6 +1,6 @@
 //! Formats the report of a turn as the status of the `EtcdCluster` resource.
 
-use quorate_cluster::spec::{SpecError, quantity_bytes};
+use quorate_cluster::spec::SpecError;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Fault, Role, Timestamp};
 use quorate_plan::report::kubernetes::hibernation_problems;
@@ -14,14 +14,13 @@ use super::conditions::{
 };
 use super::facts::{facts, platform};
 use super::operation::{is_routine_upkeep, operation};
-use super::problems::Problems;
-use super::{ClusterStatus, MemberStatus, Phase, StoreSize, VolumeStatus, to_kubernetes_time};
 use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::memory::Memory;
+use crate::memory::problems::Problems;
 use crate::objects::supporting::SupportingObject;
-use crate::read::interpret::granted_size;
-use crate::read::raw_observation::RawObservation;
+use crate::readings::smallest_volume;
+use crate::resource::status::{ClusterStatus, MemberStatus, Phase, StoreSize, to_kubernetes_time};
 
 /// The number of planned steps that the status shows.
 const MAX_PLANNED_STEPS: usize = 12;
@@ -215,23 +214,6 @@ fn client_endpoints(cluster: &Cluster, problems: &Problems) -> Vec<String> {
         .filter(|(_, refusing_mode)| !modes.contains(refusing_mode))
         .map(|(has_tls, _)| cluster.names.client_url(&cluster.object.spec, has_tls))
         .collect()
-}
-
-/// The smallest of the volumes that members have; `None` if no claim has a volume.
-pub(crate) fn smallest_volume(
-    status: &ClusterStatus,
-    raw: &RawObservation,
-) -> Option<VolumeStatus> {
-    let volumes = status.places.values().filter_map(|place| {
-        let claim = raw.claims.get(place.volume.as_ref()?)?;
-        let spec = claim.spec.as_ref()?;
-        Some(VolumeStatus {
-            size: granted_size(claim)?.to_owned(),
-            storage_class_name: spec.storage_class_name.clone().unwrap_or_default(),
-            access_modes: spec.access_modes.clone().unwrap_or_default(),
-        })
-    });
-    volumes.min_by_key(|it| quantity_bytes(&it.size))
 }
 
 /// The status while the members are stopped for `spec.hibernated`. `is_complete` says that no pod is

@@ -6,9 +6,8 @@ use quorate_cluster::{NodeName, Role, Timestamp, quorum};
 use quorate_plan::report::{ClusterHealth, NodeHealth, ProblemView};
 
 use super::last_report::problems;
-use super::{ClusterStatus, MemberStatus, Phase};
-use crate::cluster_client::MemberPod;
 use crate::resource::ClusterObject;
+use crate::resource::status::{ClusterStatus, MemberStatus, Phase};
 
 /// Why the status of every cluster may be out of date.
 pub const NO_OPERATOR: &str = "no operator is ready, and this is its last report";
@@ -28,6 +27,17 @@ pub struct Sighting<'a> {
     pub status_failure: Option<&'a str>,
     /// The present time.
     pub now: Timestamp,
+}
+
+/// What Kubernetes reports of a member's pod.
+#[derive(Debug)]
+pub struct MemberPod {
+    /// The pod's name.
+    pub name: Option<String>,
+    /// The Node that runs it; `None` until it is scheduled.
+    pub machine: Option<String>,
+    /// Whether its condition `Ready` is true.
+    pub is_ready: bool,
 }
 
 /// The state of a cluster, as far as its status and the reader's own sighting show it.

@@ -23,11 +23,11 @@ use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::error::PodsError;
 use crate::memory::Memory;
-use crate::objects::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
+use crate::names::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
+use crate::read::Reader;
 use crate::read::checks::{data_loss_risk, refusal_to_stop_founding_node};
-use crate::read::raw_observation::RawObservation;
-use crate::read::{Reader, interpret};
-use crate::status::ClusterStatus;
+use crate::readings::{RawObservation, interpret};
+use crate::resource::status::ClusterStatus;
 use crate::status::report::build_status;
 
 /// Writes a step into the status, and returns the refusal if the resource has changed.

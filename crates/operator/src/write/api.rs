@@ -15,12 +15,13 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::error::{PodsError, WRITE_STATUS, has_status_code};
-use crate::objects::naming::MANAGER;
+use crate::names::MANAGER;
+use crate::objects::build::ObjectBuilder;
 use crate::objects::requests::{is_outside_limit_range, with_default_requests};
 use crate::read::with_retries;
 use crate::resource::ClusterObject;
 use crate::resource::ownership::Object;
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 
 /// Deletes an object of a cluster. Returns false if it is gone, or is no longer at the given
 /// resource version.
@@ -106,10 +107,10 @@ impl Writer {
         let by_name = ListParams::default().fields(&format!("metadata.name={}", object.name_any()));
         let found = self.api::<K>().list(&by_name).await;
         let found = found.map_err(PodsError::api_error("check whether an object exists"))?;
-        found
-            .items
-            .first()
-            .map_or(Ok(false), |it| cluster.object.check_ownership(it).map(|()| true))
+        let Some(object) = found.items.first() else { return Ok(false) };
+
+        cluster.object.check_ownership(object)?;
+        Ok(true)
     }
 
     pub(crate) async fn create<K: Object>(
@@ -228,8 +229,10 @@ impl Writer {
         object: &K,
     ) -> Result<(), PodsError> {
         let others = object.owner_references().iter().filter(|it| !cluster.object.is_named_by(it));
-        let owners: Vec<_> =
-            others.map(|it| json!(it)).chain([cluster.builder().owner_reference()]).collect();
+        let owners: Vec<_> = others
+            .map(|it| json!(it))
+            .chain([ObjectBuilder::of(cluster).owner_reference()])
+            .collect();
         self.patch_metadata(cluster, object, json!({"ownerReferences": owners}), "adopt an object")
             .await
     }

@@ -13,13 +13,13 @@ use crate::cluster::Cluster;
 use crate::decide::backup::wanted_backup_pod;
 use crate::error::PodsError;
 use crate::memory::{BackupJob, Memory};
+use crate::names::{BACKUP_LABEL, DIGEST_ANNOTATION, STATE_PORT};
 use crate::objects::backup_pods::ENDPOINTS_ANNOTATION;
-use crate::objects::naming::{BACKUP_LABEL, DIGEST_ANNOTATION, STATE_PORT};
 use crate::read::Reader;
 use crate::read::backup::POLL_INTERVAL_MS;
-use crate::read::future_times::date_pod;
-use crate::read::interpret::{self, is_termination_overdue};
-use crate::read::raw_observation::{RawObservation, pod_address};
+use crate::readings::RawObservation;
+use crate::readings::future_times::date_pod;
+use crate::readings::interpret::{self, is_termination_overdue, pod_address};
 
 /// After how long a failed job gets a new pod. The kubelet's pauses grow to five minutes, and it
 /// takes a minute to deliver a corrected Secret.

@@ -10,9 +10,10 @@ use quorate_reconcile::{Failures, Outcome};
 use super::Writer;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
-use crate::objects::backup_pods::BACKUP_CONTAINER;
-use crate::objects::naming::{BOOTSTRAP_CHECK_LABEL, DIGEST_ANNOTATION};
-use crate::read::{Reader, interpret};
+use crate::names::{BACKUP_CONTAINER, BOOTSTRAP_CHECK_LABEL, DIGEST_ANNOTATION};
+use crate::objects::build::ObjectBuilder;
+use crate::read::Reader;
+use crate::readings::interpret;
 
 /// A check that has not passed gets a new pod at this age, which also has a corrected Secret at once.
 const RETRY_AGE_MS: u64 = 30_000;
@@ -26,7 +27,7 @@ pub(super) async fn check_bootstrap(
     writer: &mut Writer,
     now: Timestamp,
 ) -> Result<Option<Outcome>, PodsError> {
-    let wanted = cluster.builder().bootstrap_check_pod()?;
+    let wanted = ObjectBuilder::of(cluster).bootstrap_check_pod()?;
     let wanted = wanted.filter(|_| !cluster.status().is_recovering());
     let selector = format!("{BOOTSTRAP_CHECK_LABEL}={}", cluster.names.cluster);
     let mut pods = reader.list_owned::<Pod>(cluster, &selector, "list pods").await?;

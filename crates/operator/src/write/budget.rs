@@ -18,11 +18,13 @@ use super::supporting_objects::apply_if_changed_from;
 use crate::cluster::Cluster;
 use crate::decide::budget::selects;
 use crate::error::PodsError;
+use crate::memory::problems::Problems;
 use crate::memory::{Memory, SupportingObjectInputs};
-use crate::read::raw_observation::{RawObservation, read_raw_observation};
-use crate::read::{Reader, interpret};
-use crate::status::NodePlace;
-use crate::status::problems::Problems;
+use crate::objects::build::ObjectBuilder;
+use crate::read::Reader;
+use crate::read::raw_observation::read_raw_observation;
+use crate::readings::{RawObservation, interpret};
+use crate::resource::status::NodePlace;
 
 /// If the kubelet has reported a member that serves as not ready for this long, the probe of its
 /// pod does not fit the member, and waiting does not help.
@@ -54,7 +56,7 @@ pub(crate) async fn apply_or_delete_budget(
             Some(members) => quorum(members),
             None => current.filter(|_| is_founded).unwrap_or_else(|| quorum(target)),
         };
-        let budget = cluster.builder().disruption_budget(min_available)?;
+        let budget = ObjectBuilder::of(cluster).disruption_budget(min_available)?;
         apply_if_changed_from(cluster, memory, writer, &budget, live.as_ref()).await?;
     } else if let Some(budget) = live.filter(|it| cluster.object.owns(it)) {
         writer.delete(cluster, &budget, "delete the budget").await?;

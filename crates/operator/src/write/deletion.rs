@@ -9,7 +9,7 @@ use serde_json::json;
 use super::api::{delete_owned, patch_cluster};
 use crate::decide::claims::goes_with_cluster;
 use crate::error::{PodsError, has_status_code};
-use crate::objects::naming::CLUSTER_LABEL;
+use crate::names::CLUSTER_LABEL;
 use crate::resource::ClusterObject;
 use crate::resource::ownership::Object;
 

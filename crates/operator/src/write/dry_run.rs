@@ -15,9 +15,9 @@ use crate::decide::chores::NEXT_PODS;
 use crate::decide::quota::{fits_quota, pod_usage};
 use crate::error::PodsError;
 use crate::memory::{DryRun, Memory};
-use crate::objects::build::PodStart;
-use crate::read::raw_observation::RawObservation;
-use crate::status::NodePlace;
+use crate::objects::build::{ObjectBuilder, PodStart};
+use crate::readings::RawObservation;
+use crate::resource::status::NodePlace;
 
 /// How long the answer to a dry run counts.
 const DRY_RUN_VALIDITY_MS: u64 = 5_000;
@@ -77,11 +77,11 @@ async fn try_next_pod(
     place: &NodePlace,
     present: &Pod,
 ) -> Result<(), PodsError> {
-    let config = cluster.builder().pod_config(member_config(cluster, wanted, seen, node));
+    let config = ObjectBuilder::of(cluster).pod_config(member_config(cluster, wanted, seen, node));
     let founding = cluster.status().founding.as_ref().map(|it| it.id);
     let start = PodStart { founding, member: cluster.member_of(place), ..PodStart::default() };
-    let map = cluster.builder().config_map(place, &config)?;
-    let pod = cluster.builder().pod(node, place, &config, &map.name_any(), start)?;
+    let map = ObjectBuilder::of(cluster).config_map(place, &config)?;
+    let pod = ObjectBuilder::of(cluster).pod(node, place, &config, &map.name_any(), start)?;
     if !writer.exists::<ConfigMap>(cluster, &map).await? {
         writer.create_in_dry_run(&map, "create a configuration").await?;
     }

@@ -18,9 +18,10 @@ use crate::decide::founding::{
 use crate::decide::recovery::check_unfinished_restore;
 use crate::error::PodsError;
 use crate::memory::Memory;
-use crate::read::raw_observation::{RawObservation, read_raw_observation};
-use crate::read::{Reader, interpret};
-use crate::status::problems::{Notice, Problems};
+use crate::memory::problems::{Notice, Problems};
+use crate::read::Reader;
+use crate::read::raw_observation::read_raw_observation;
+use crate::readings::{RawObservation, interpret};
 
 /// Stops a founding node that waits at the founding barrier. If another node has never run, the
 /// founding is given up: first the pod of that node is deleted, on the condition that it still

@@ -8,14 +8,14 @@ use quorate_reconcile::membership::not_now;
 use super::Writer;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
+use crate::memory::availability::Availability;
+use crate::memory::problems::Notice;
 use crate::memory::{Memory, StateTimes};
 use crate::read::Reader;
 use crate::read::checks::data_loss_risk;
-use crate::read::raw_observation::RawObservation;
-use crate::status::ClusterStatus;
-use crate::status::availability::Availability;
+use crate::readings::RawObservation;
+use crate::resource::status::ClusterStatus;
 use crate::status::facts::facts;
-use crate::status::problems::Notice;
 use crate::status::report::{hibernated_status, refused_status};
 
 pub(crate) async fn hibernate(

@@ -25,17 +25,16 @@ use super::volumes::{
     prune_volumes, record_serving_pods, renew_outdated_claims, request_other_volume,
 };
 use crate::cluster::Cluster;
-use crate::decide::TurnPlan;
 use crate::decide::budget::should_label_voter;
-use crate::decide::chores;
 use crate::decide::claims::deleted_volumes;
 use crate::decide::restore::record_restore_status;
+use crate::decide::{TurnPlan, chores};
 use crate::error::PodsError;
 use crate::memory::{ApiCache, Memory};
-use crate::objects::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
-use crate::read::raw_observation::{RawObservation, is_member_removed};
-use crate::read::{Reader, interpret};
-use crate::status::ClusterStatus;
+use crate::names::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
+use crate::read::Reader;
+use crate::readings::{RawObservation, interpret, is_member_removed};
+use crate::resource::status::ClusterStatus;
 
 /// Does the housekeeping for one turn, before its step is carried out. A chore that fails stops no other.
 pub(crate) async fn do_housekeeping(

@@ -10,12 +10,12 @@ use serde_json::json;
 use super::Writer;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
+use crate::memory::problems::{Notice, Problems};
+use crate::names::SYNC_OPTIONS_ANNOTATION;
 use crate::objects::argo_cd::complete_sync_options;
-use crate::objects::naming::SYNC_OPTIONS_ANNOTATION;
 use crate::read::Reader;
-use crate::read::raw_observation::RawObservation;
+use crate::readings::RawObservation;
 use crate::resource::ownership::Object;
-use crate::status::problems::{Notice, Problems};
 
 /// Adds what pods and claims lack of the inherited metadata, unless the cluster is paused.
 pub(crate) async fn apply_inherited_metadata(

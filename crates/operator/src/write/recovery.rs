@@ -12,16 +12,18 @@ use serde_json::json;
 use super::Writer;
 use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
-use crate::decide::recovery::{RECOVER_ANNOTATION, check_request};
+use crate::decide::recovery::check_request;
 use crate::error::PodsError;
+use crate::memory::problems::{Notice, Problems};
 use crate::memory::{Memory, Outage, StateTimes};
-use crate::objects::naming::{CLUSTER_LABEL, KEPT_ANNOTATION, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION};
+use crate::names::{
+    CLUSTER_LABEL, KEPT_ANNOTATION, RECOVER_ANNOTATION, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION,
+};
 use crate::read::Reader;
-use crate::read::interpret::volume_data_owner;
-use crate::read::raw_observation::RawObservation;
 use crate::read::remains::read_remains_if_due;
-use crate::status::problems::{Notice, Problems};
-use crate::status::{ClusterStatus, Phase, Recovery};
+use crate::readings::RawObservation;
+use crate::readings::interpret::volume_data_owner;
+use crate::resource::status::{ClusterStatus, Phase, Recovery};
 
 /// Notes what is left during an outage, and takes up a request for a recovery. Returns whether
 /// the cluster was ended, after which the planned step must not be carried out.

@@ -21,11 +21,11 @@ use crate::decide::TurnPlan;
 use crate::decide::pods::is_pod_obsolete;
 use crate::error::PodsError;
 use crate::memory::Memory;
-use crate::objects::build::PodStart;
+use crate::objects::build::{ObjectBuilder, PodStart};
 use crate::read::checks::{data_loss_risk, former_member_on_volume, reason_against_founding};
-use crate::read::raw_observation::RawObservation;
 use crate::read::{Reader, random};
-use crate::status::ClusterStatus;
+use crate::readings::RawObservation;
+use crate::resource::status::ClusterStatus;
 
 /// Starts founding nodes for the first time. All of them are recorded as started before that
 /// (safety 1).
@@ -219,7 +219,7 @@ async fn create_node_objects(
 ) -> Result<bool, PodsError> {
     let has_quorum = raw.members.known().is_some();
     let Some(place) = cluster.status().places.get(node).cloned() else { return Ok(false) };
-    let config = cluster.builder().pod_config(config);
+    let config = ObjectBuilder::of(cluster).pod_config(config);
     let found = reader.get::<Pod>(&place.pod, "read a pod").await?;
     if let Some(pod) = found {
         let (check, now) = (&memory.operator_check, Clock.now());
@@ -231,7 +231,7 @@ async fn create_node_objects(
         return Ok(false);
     }
     let founding = cluster.status().founding.clone();
-    let claim = cluster.builder().volume_claim(
+    let claim = ObjectBuilder::of(cluster).volume_claim(
         node,
         &place,
         &cluster.cluster_token(),
@@ -240,10 +240,10 @@ async fn create_node_objects(
     if let Some(claim) = claim {
         Box::pin(create_volume(cluster, reader, writer, &claim, raw)).await?;
     }
-    let map = cluster.builder().config_map(&place, &config)?;
+    let map = ObjectBuilder::of(cluster).config_map(&place, &config)?;
     writer.create_if_absent::<ConfigMap>(cluster, &map, "create a configuration").await?;
     let map = map.metadata.name.unwrap_or_default();
-    let pod = cluster.builder().pod(node, &place, &config, &map, start)?;
+    let pod = ObjectBuilder::of(cluster).pod(node, &place, &config, &map, start)?;
     if let Some(uid) = writer.create_pod_if_absent(cluster, &pod, "create a pod").await? {
         memory.operator_check.own_pods.insert(place.pod.clone(), uid);
     }

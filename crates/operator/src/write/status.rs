@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::error::PodsError;
 use crate::memory::Memory;
-use crate::status::ClusterStatus;
+use crate::resource::status::ClusterStatus;
 use crate::status::report::build_status;
 
 /// Writes the present state and the planned step into the status, before the step is carried

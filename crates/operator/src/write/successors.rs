@@ -9,18 +9,18 @@ use super::volumes::create_volume;
 use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::decide::successors::{
-    CANCEL_ANNOTATION, IN_PLACE_ANNOTATION, NO_PLACE, REPLACE_ANNOTATION, TrialAction, plan_trials,
-    record_request, with_present_successors,
+    NO_PLACE, TrialAction, plan_trials, record_request, with_present_successors,
 };
 use crate::error::PodsError;
 use crate::memory::Memory;
-use crate::objects::naming::TRIAL_LABEL;
-use crate::read::interpret::machine_of;
+use crate::memory::problems::Notice;
+use crate::names::{CANCEL_ANNOTATION, IN_PLACE_ANNOTATION, REPLACE_ANNOTATION, TRIAL_LABEL};
+use crate::objects::build::ObjectBuilder;
 use crate::read::machines::is_cordoned;
-use crate::read::raw_observation::RawObservation;
 use crate::read::{Reader, random};
-use crate::status::Successor;
-use crate::status::problems::Notice;
+use crate::readings::RawObservation;
+use crate::readings::interpret::machine_of;
+use crate::resource::status::Successor;
 
 /// Records the requests in the resource's annotations, and removes these.
 pub(crate) async fn take_up_requests(
@@ -132,12 +132,12 @@ async fn begin_trial(
 ) -> Result<(), PodsError> {
     let (token, founding) = (cluster.cluster_token(), cluster.status().founding.as_ref());
     if let Some(mut claim) =
-        cluster.builder().volume_claim(node, &next.place(), &token, founding)?
+        ObjectBuilder::of(cluster).volume_claim(node, &next.place(), &token, founding)?
     {
         claim.labels_mut().insert(TRIAL_LABEL.to_owned(), cluster.names.cluster.clone());
         create_volume(cluster, reader, writer, &claim, raw).await?;
     }
-    let pod = cluster.builder().trial_pod(node, next)?;
+    let pod = ObjectBuilder::of(cluster).trial_pod(node, next)?;
     writer.create_pod_if_absent(cluster, &pod, "create a trial pod").await.map(drop)
 }
 

@@ -15,14 +15,15 @@ use crate::decide::TurnPlan;
 use crate::decide::budget::budgeted_members;
 use crate::decide::chores::{self, SUPPORTING_OBJECTS};
 use crate::error::PodsError;
+use crate::memory::problems::{Notice, Problems};
 use crate::memory::{Memory, SupportingObjectInputs};
+use crate::objects::build::ObjectBuilder;
 use crate::objects::network_policy::network_policy;
 use crate::objects::supporting::{SUPPORTING_OBJECTS_RECHECK_MS, SupportingObject, is_applied};
 use crate::read::Reader;
 use crate::read::object_watches::is_recheck_due;
-use crate::read::raw_observation::is_volume_being_deleted;
+use crate::readings::is_volume_being_deleted;
 use crate::resource::ownership::Object;
-use crate::status::problems::{Notice, Problems};
 
 /// The same while a name is taken. No watch reports that somebody else's object was deleted.
 const TAKEN_NAME_RECHECK_MS: u64 = 5_000;
@@ -94,18 +95,18 @@ async fn apply_object(
         SupportingObject::ServiceAccount => {
             let template = cluster.object.spec.pod_template.as_ref();
             let has_own_account = template.is_some_and(|it| it.service_account_name.is_some());
-            let account = cluster.builder().service_account()?;
+            let account = ObjectBuilder::of(cluster).service_account()?;
             match apply_if_changed(cluster, memory, reader, writer, &account).await {
                 Err(PodsError::NameTaken(_)) if has_own_account => Ok(()),
                 result => result,
             }
         }
         SupportingObject::PeerService => {
-            let service = cluster.builder().peer_service()?;
+            let service = ObjectBuilder::of(cluster).peer_service()?;
             apply_if_changed(cluster, memory, reader, writer, &service).await
         }
         SupportingObject::ClientService => {
-            let service = cluster.builder().client_service()?;
+            let service = ObjectBuilder::of(cluster).client_service()?;
             apply_client_service(cluster, memory, reader, writer, &service).await
         }
         SupportingObject::NetworkPolicy => {

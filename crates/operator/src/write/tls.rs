@@ -17,19 +17,17 @@ use crate::cluster::Cluster;
 use crate::decide::chores;
 use crate::decide::founding::stage_on_volumes;
 use crate::error::PodsError;
+use crate::memory::problems::Notice;
 use crate::memory::{ClusterTls, Memory};
+use crate::names::{ROTATE_CA_ANNOTATION, STAGE_ANNOTATION, secret_name, shared_server_name};
 use crate::objects::build::hex_digest;
-use crate::objects::naming::{STAGE_ANNOTATION, secret_name, shared_server_name};
 use crate::read::Reader;
 use crate::read::object_watches::is_recheck_due;
-use crate::read::raw_observation::{RawObservation, pod_address};
 use crate::read::secrets::{StoredSecrets, read_bundles};
+use crate::readings::RawObservation;
+use crate::readings::interpret::pod_address;
 use crate::resource::defaults::former_default_tls;
-use crate::status::problems::Notice;
-use crate::status::{ClusterStatus, Phase};
-
-/// On the `EtcdCluster` resource: the fingerprint of a CA that somebody wants to be replaced.
-pub const ROTATE_CA_ANNOTATION: &str = "quorate.dev/rotate-ca";
+use crate::resource::status::{ClusterStatus, Phase};
 
 /// On a pod: a digest of the members' Secret. The kubelet updates a mounted Secret at once when the
 /// pod changes, and otherwise only after about a minute.

@@ -16,18 +16,18 @@ use super::Writer;
 use crate::cluster::Cluster;
 use crate::error::PodsError;
 use crate::memory::ClusterTls;
+use crate::memory::problems::{Notice, Problems};
+use crate::names::secret_name;
 use crate::objects::argo_cd::missing_argo_cd_annotations;
 use crate::objects::build::{hex_digest, to_object};
 use crate::objects::certificates::{
-    Certificate, certificate_object, complete_client_secret, secret_files,
+    Certificate, bundle_of, certificate_object, complete_client_secret, secret_files,
 };
-use crate::objects::naming::secret_name;
 use crate::objects::privileged_secrets::{metadata_for, removal_of_inherited};
 use crate::objects::supporting::is_applied;
 use crate::read::Reader;
-use crate::read::secrets::{StoredSecrets, bundle_of, read_secret};
+use crate::read::secrets::{StoredSecrets, read_secret};
 use crate::resource::ownership::NameTaken;
-use crate::status::problems::{Notice, Problems};
 
 /// After how long the Certificates are applied again, in case somebody has deleted one.
 const REAPPLY_MS: u64 = 3_600_000;

@@ -14,20 +14,20 @@ use crate::cluster::Cluster;
 use crate::decide::TurnPlan;
 use crate::decide::claims::{ClaimAction, claim_to_give_up, plan_pruning};
 use crate::decide::founding::is_claim_outdated;
+use crate::decide::places::new_place;
 use crate::decide::volume_change::plan_volume_change;
 use crate::error::PodsError;
-use crate::memory::RefusedExpansion;
-use crate::objects::argo_cd::missing_argo_cd_annotations;
-use crate::objects::naming::{
+use crate::memory::problems::{Problems, RefusedExpansion};
+use crate::names::{
     CLUSTER_ID_ANNOTATION, DEFAULT_QUOTA_ANNOTATION, FOUNDING_ID_ANNOTATION,
     INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION, PLACE_ANNOTATION, PROTECTIONS_ANNOTATION,
-    SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION, new_place,
+    SERVED_WITH_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION,
 };
-use crate::read::change_trial::{served_with, setup_of};
-use crate::read::interpret::{self, granted_size, requested_bytes, was_never_bound};
-use crate::read::raw_observation::RawObservation;
+use crate::objects::argo_cd::missing_argo_cd_annotations;
 use crate::read::{Reader, random};
-use crate::status::problems::Problems;
+use crate::readings::RawObservation;
+use crate::readings::change_trial::{served_with, setup_of};
+use crate::readings::interpret::{self, granted_size, requested_bytes, was_never_bound};
 
 /// After this time a larger volume is requested again from a storage class that has refused it.
 const EXPANSION_RETRY_MS: u64 = 30_000;

@@ -3,37 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
-use quorate_client::{Client, Status};
-use quorate_cluster::{MemberId, NodeName, Timestamp};
+use quorate_cluster::{NodeName, Timestamp};
+
+use crate::readings::Traffic;
 
 /// A member answers each heartbeat, and the longest interval between two is below this.
 const SILENCE_MS: u64 = 10_000;
-
-/// A reading of the leader's counter for one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Traffic {
-    leader: MemberId,
-    received_bytes: u64,
-}
-
-/// Asks the leader what it has received from these members. What it does not tell is left out.
-pub(super) async fn read_traffic(
-    client: &Client,
-    statuses: &BTreeMap<NodeName, Status>,
-    client_urls: &BTreeMap<NodeName, String>,
-    members: Vec<(NodeName, MemberId)>,
-) -> BTreeMap<NodeName, Traffic> {
-    let leaders = statuses.iter().filter(|(_, it)| it.leader == Some(it.member));
-    let leader = leaders.max_by_key(|(_, it)| it.raft_term);
-    let leader = leader.and_then(|(name, it)| Some((client_urls.get(name)?, it.member)));
-    let calls = members.into_iter().map(|(name, member)| async move {
-        let (url, leader) = leader?;
-        let received_bytes = client.bytes_received_from(url, member).await.ok()??;
-        Some((name, Traffic { leader, received_bytes }))
-    });
-    join_all(calls).await.into_iter().flatten().collect()
-}
 
 /// The last reading for each member that is out of reach, and when its counter was last seen to grow.
 #[derive(Debug, Default)]
@@ -41,7 +16,7 @@ pub(crate) struct PeerView(BTreeMap<NodeName, (Traffic, Option<Timestamp>)>);
 
 impl PeerView {
     /// Takes new readings, and returns the nodes whose members the leader has lately heard.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         readings: &BTreeMap<NodeName, Traffic>,
         now: Timestamp,
@@ -65,6 +40,8 @@ impl PeerView {
 
 #[cfg(test)]
 mod tests {
+    use quorate_cluster::MemberId;
+
     use super::*;
 
     #[test]

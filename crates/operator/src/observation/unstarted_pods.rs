@@ -5,10 +5,9 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use quorate_cluster::Wanted;
 use quorate_plan::report::kubernetes::UnstartedPod;
 
-use super::interpret;
-use super::raw_observation::RawObservation;
 use crate::cluster::Cluster;
 use crate::memory::Memory;
+use crate::readings::{RawObservation, interpret};
 
 /// The remediation delay counts within these limits. Attaching a disk can take a minute.
 const MIN_SECONDS: u64 = 30;

@@ -1,19 +1,17 @@
-//! Names, labels, annotations, ports and URLs of a cluster's objects. Each new member gets a new
-//! pod name, while its volume may be one that exists already (safety 22).
+//! Names, labels, annotations, ports and URLs of a cluster's objects, and the annotations with which a
+//! person asks the operator for something.
 //!
 //! Pure: nothing is read or written here.
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::WantedNode;
 use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{NodeName, WantedNode};
 use quorate_io::tls::managed::BundleName;
 
-use crate::status::NodePlace;
-
 /// On every object: the name of the cluster that it belongs to.
-pub const CLUSTER_LABEL: &str = "quorate.dev/cluster";
+pub(crate) const CLUSTER_LABEL: &str = "quorate.dev/cluster";
 /// On the pod of a backup job, in the place of [`CLUSTER_LABEL`]: the name of its cluster.
 pub(crate) const BACKUP_LABEL: &str = "quorate.dev/backup";
 /// On the pod that reads the store before a bootstrap: the name of its cluster.
@@ -60,18 +58,29 @@ pub(crate) const RESTARTED_AT_ANNOTATION: &str = "quorate.dev/restarted-at";
 /// On a pod: a digest of everything that the pod was made from.
 pub(crate) const DIGEST_ANNOTATION: &str = "quorate.dev/digest";
 
+/// On the `EtcdCluster` resource: the node that is to get a new member, on a new volume.
+pub(crate) const REPLACE_ANNOTATION: &str = "quorate.dev/replace";
+/// On the `EtcdCluster` resource: the node that is to get a new member, on its present volume.
+pub(crate) const IN_PLACE_ANNOTATION: &str = "quorate.dev/replace-in-place";
+/// On the `EtcdCluster` resource: the node whose member is no longer to be replaced.
+pub(crate) const CANCEL_ANNOTATION: &str = "quorate.dev/cancel-replace";
+/// On the `EtcdCluster` resource: a person's choice for a recovery, as JSON.
+pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
+/// On the `EtcdCluster` resource: the fingerprint of a CA that somebody wants to be replaced.
+pub const ROTATE_CA_ANNOTATION: &str = "quorate.dev/rotate-ca";
+
 /// The name of the container that runs a member.
-pub const MEMBER_CONTAINER: &str = "etcd";
+pub(crate) const MEMBER_CONTAINER: &str = "etcd";
+/// The name of the container that runs the backup job.
+pub const BACKUP_CONTAINER: &str = "backup";
+/// The name of the init container that makes the snapshot for a restore.
+pub(crate) const RESTORE_CONTAINER: &str = "restore";
 
 /// The port on which `quorate node` reports its state over HTTP.
 pub const STATE_PORT: u16 = 2378;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const METRICS_PORT: u16 = 2381;
-
-/// The characters of the random part of a pod name. There are no vowels, so that it never forms a
-/// word.
-const POD_SUFFIX_CHARACTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// On a volume claim: the ID of the cluster that a recovery has ended. The volume may have writes
 /// that exist nowhere else, so only a person deletes it.
@@ -97,7 +106,7 @@ pub(crate) struct ObjectNames {
 }
 
 /// The name under which members are verified. They are called at their IP addresses, and share a certificate.
-pub fn shared_server_name(cluster: &str, namespace: &str) -> String {
+pub(crate) fn shared_server_name(cluster: &str, namespace: &str) -> String {
     ObjectNames { cluster: cluster.to_owned(), namespace: namespace.to_owned() }.host_name("member")
 }
 
@@ -176,28 +185,8 @@ pub fn metrics_port(spec: &ClusterSpec) -> u16 {
     (METRICS_PORT..u16::MAX).find(is_free).unwrap_or(METRICS_PORT)
 }
 
-/// Chooses a place for a new member of a node. `volume` is an existing claim that is used again;
-/// without one, a new claim gets the name of the pod if `keeps_data` is true, and the data is
-/// stored in the pod itself otherwise.
-pub(crate) fn new_place(
-    node: &NodeName,
-    random: u64,
-    volume: Option<String>,
-    keeps_data: bool,
-) -> NodePlace {
-    let base = POD_SUFFIX_CHARACTERS.len() as u64;
-    let letters = (0..5).scan(random, |left, _| {
-        let at = usize::try_from(*left % base).unwrap_or_default();
-        *left /= base;
-        Some(char::from(POD_SUFFIX_CHARACTERS[at]))
-    });
-    let pod = format!("{node}-{}", letters.collect::<String>());
-    let volume = volume.or_else(|| keeps_data.then(|| pod.clone()));
-    NodePlace { pod, volume, ..NodePlace::default() }
-}
-
 /// The name of the Secret that has a bundle of this cluster.
-pub fn secret_name(cluster: &str, bundle: &BundleName) -> String {
+pub(crate) fn secret_name(cluster: &str, bundle: &BundleName) -> String {
     match bundle {
         BundleName::Ca => format!("{cluster}-ca"),
         BundleName::Members => format!("{cluster}-tls"),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{NOW, Story};
 use crate::decide::claims::{ClaimAction, claim_to_give_up, goes_with_cluster, plan_pruning};
-use crate::objects::naming::{CLUSTER_ID_ANNOTATION, KEPT_ANNOTATION, SET_ASIDE_AT_ANNOTATION};
+use crate::names::{CLUSTER_ID_ANNOTATION, KEPT_ANNOTATION, SET_ASIDE_AT_ANNOTATION};
 
 const QUOTA_REFUSAL: &str = "exceeded quota: q, requested: persistentvolumeclaims=1, \
                              used: persistentvolumeclaims=4, limited: persistentvolumeclaims=4";

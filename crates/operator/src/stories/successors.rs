@@ -10,8 +10,8 @@ use crate::decide::places::choose_places;
 use crate::decide::successors::{
     TrialAction, plan_trials, record_for_planner, with_present_successors,
 };
-use crate::objects::naming::MEMBER_CONTAINER;
-use crate::status::Successor;
+use crate::names::MEMBER_CONTAINER;
+use crate::resource::status::Successor;
 
 impl Story {
     pub(super) fn request(&mut self, id: u64) {

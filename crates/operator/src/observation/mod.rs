@@ -5,32 +5,31 @@
 //! create a cluster; its nodes wait for each other at the founding barrier, and no engine starts
 //! before all of them are there.
 
+mod unstarted_pods;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
 use quorate_cluster::spec::UpdateStrategy;
 use quorate_cluster::{
-    DataOwner, Disk, Health, NodeName, NodePhase, Observed, ObservedNode, Process, Wanted, render,
+    DataOwner, Disk, Health, NodeName, NodePhase, Observed, ObservedNode, Process, Wanted,
 };
 use quorate_reconcile::history::{Readings, StateSince};
 
-use super::change_trial::is_on_trial;
-use super::interpret::{self, PodState, is_termination_overdue};
-use super::raw_observation::{
-    RawObservation, is_member_removed, is_volume_being_deleted, is_volume_unreachable,
-};
-use super::unstarted_pods::note_unstarted_pods;
+use self::unstarted_pods::note_unstarted_pods;
 use crate::cluster::Cluster;
-use crate::decide::founding::{
-    describe_awaited_storage_class, is_claim_outdated, record_founding_stage,
-};
+use crate::decide::founding::{describe_awaited_storage_class, record_founding_stage};
 use crate::decide::other_operator::{detect_other_operator, is_left_to_other_operator};
+use crate::decide::pods::is_pod_outdated;
 use crate::decide::rollout::read_rollout;
 use crate::decide::successors::record_for_planner;
 use crate::memory::Memory;
-use crate::objects::naming::{DIGEST_ANNOTATION, RESTARTED_AT_ANNOTATION};
-use crate::status::NodePlace;
+use crate::readings::change_trial::is_on_trial;
+use crate::readings::interpret::{self, PodState, is_termination_overdue};
+use crate::readings::{
+    RawObservation, is_member_removed, is_volume_being_deleted, is_volume_unreachable,
+};
+use crate::resource::status::NodePlace;
 
 /// Kubernetes calls the pods of a dead machine ready for up to 50 s, which count towards the remediation
 /// delay. A member that is seen at work for longer does work, so its delay begins only when it no longer is.
@@ -369,28 +368,6 @@ fn should_restart_outdated_pod(
     !must_stay
         && (needs_restart || is_pod_outdated(cluster, wanted, name, place, raw))
         && !is_left_to_other_operator(cluster, memory, place, raw)
-}
-
-/// Whether a pod differs from the one that would be created now.
-pub(crate) fn is_pod_outdated(
-    cluster: &Cluster,
-    wanted: &Wanted,
-    name: &NodeName,
-    place: &NodePlace,
-    raw: &RawObservation,
-) -> bool {
-    let Some(pod) = raw.pods.get(&place.pod) else { return false };
-    if !wanted.nodes.contains_key(name) {
-        return false;
-    }
-    let config = render::node_config(wanted, &[], name, "");
-    let config = cluster.builder().pod_config(config);
-    let made_from = pod.metadata.annotations.as_ref().and_then(|a| a.get(DIGEST_ANNOTATION));
-    let is_founded = cluster.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
-    let restarted_at = pod.annotations().get(RESTARTED_AT_ANNOTATION);
-    !cluster.builder().is_current_digest(made_from, &config)
-        || wanted.rollout.asks_for_restart(restarted_at.map(String::as_str))
-        || !is_founded && is_claim_outdated(cluster, place, raw)
 }
 
 /// Whether the only copy of the cluster's data is stored in a single pod, and would be deleted

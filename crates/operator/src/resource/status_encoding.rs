@@ -6,7 +6,7 @@ use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::{from_kubernetes_time, to_kubernetes_time};
+use super::status::to_kubernetes_time;
 
 /// Adds `time`, a date that people can read, to each object with the field `at`, which counts
 /// milliseconds.
@@ -36,9 +36,10 @@ pub(super) mod kubernetes_times {
     use std::collections::BTreeMap;
 
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use quorate_cluster::Timestamp;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::{Timestamp, from_kubernetes_time, to_kubernetes_time};
+    use crate::resource::status::{from_kubernetes_time, to_kubernetes_time};
 
     type Times = BTreeMap<String, Timestamp>;
 

@@ -13,10 +13,9 @@ use quorate_plan::{Step, Upkeep};
 use quorate_reconcile::{Outcome, Turn, step_kind};
 use tokio::sync::mpsc;
 
-use super::controller::cluster_key;
+use crate::memory::announcer::ProblemEvent;
 use crate::pods::PodExecutor;
 use crate::resource::ClusterObject;
-use crate::status::events::ProblemEvent;
 use crate::status::report::shorten;
 
 /// Kubernetes accepts no longer note and no longer action.
@@ -97,7 +96,7 @@ impl EventPublisher {
 
     /// Records the last event under a key, and returns whether it differs from the one before.
     fn record_if_new(&self, object: &ClusterObject, key: String, what: String) -> bool {
-        let cluster = cluster_key(object);
+        let cluster = object.key();
         let mut last_notes = self.last_notes.lock();
         last_notes.entry(cluster).or_default().insert(key, what.clone()) != Some(what)
     }
@@ -115,7 +114,7 @@ impl EventPublisher {
         mut note: String,
         step: Option<&Step>,
     ) {
-        let cluster = cluster_key(object);
+        let cluster = object.key();
         let member = step.map(member_ids).filter(|it| !it.is_empty()).map(|it| it.join(", "));
         let step = step.map(step_kind);
         match type_ {

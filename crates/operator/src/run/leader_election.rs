@@ -15,8 +15,11 @@ use quorate_reconcile::metrics::Metrics;
 use serde_json::json;
 use tokio::sync::watch;
 
+use super::error::OperatorError;
 use super::lease_health::LeaseHealth;
-use super::{KubeClients, LeaseRef, OperatorError, Options, controller};
+use crate::controller;
+use crate::controller::clients::KubeClients;
+use crate::options::{LeaseRef, Options};
 
 /// How long a Lease lasts without being renewed, in seconds. If an operator dies, its clusters are
 /// left alone for that long.

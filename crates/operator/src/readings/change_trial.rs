@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::interpret::member_container;
-use super::raw_observation::RawObservation;
-use crate::objects::naming::{DIGEST_ANNOTATION, SERVED_WITH_ANNOTATION};
-use crate::status::NodePlace;
+use crate::names::{DIGEST_ANNOTATION, SERVED_WITH_ANNOTATION};
+use crate::readings::RawObservation;
+use crate::resource::status::NodePlace;
 
 /// What a pod was made from, and the ID of its image, because a tag can move. `None` until the
 /// kubelet has reported that ID.

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use quorate_cluster::Timestamp;
 use quorate_cluster::time::FutureTimes;
 
-use crate::status::{from_kubernetes_time, to_kubernetes_time};
+use crate::resource::status::{from_kubernetes_time, to_kubernetes_time};
 
 /// Dates when a pod was created and deleted, and when its conditions and containers have changed.
 pub(crate) fn date_pod(times: &mut FutureTimes, pod: &mut Pod, now: Timestamp) {
@@ -50,8 +50,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::naming::MEMBER_CONTAINER;
-    use crate::read::interpret::{self, is_termination_overdue};
+    use crate::names::MEMBER_CONTAINER;
+    use crate::readings::interpret::{self, is_termination_overdue};
 
     #[test]
     fn a_pod_from_the_future_gets_its_whole_grace_periods_and_no_more() {

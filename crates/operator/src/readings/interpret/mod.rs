@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::{
 use kube::ResourceExt;
 use quorate_cluster::spec::quantity_bytes;
 use quorate_cluster::{
-    DataOwner, Exit, ExitKind, Incarnation, MemberId, NodePhase, NodeReport, Process, Timestamp,
+    DataOwner, Exit, ExitKind, Incarnation, MemberId, NodeName, NodePhase, NodeReport, Process,
+    Timestamp,
 };
 use quorate_reconcile::backup::error_in_output;
 
-use crate::objects::backup_pods::{BACKUP_CONTAINER, RESTORE_CONTAINER};
-use crate::objects::naming::{
-    CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, KEPT_ANNOTATION,
-    MEMBER_CONTAINER, MEMBER_ID_ANNOTATION,
+use crate::names::{
+    BACKUP_CONTAINER, CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION,
+    KEPT_ANNOTATION, MEMBER_CONTAINER, MEMBER_ID_ANNOTATION, NODE_LABEL, RESTORE_CONTAINER,
 };
 
 /// Reasons for which a container waits until a person changes the spec or what it names. They are the
@@ -441,6 +441,29 @@ pub(crate) fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u128> {
 pub(crate) fn granted_size(claim: &PersistentVolumeClaim) -> Option<&str> {
     let capacity = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0.as_str();
     [requested_size(claim)?, capacity].into_iter().min_by_key(|it| quantity_bytes(it))
+}
+
+/// The IP address of a pod; `None` once the pod has ended, because another pod may have its address
+/// by then.
+pub(crate) fn pod_address(pod: &Pod) -> Option<String> {
+    if has_ended(pod) {
+        return None;
+    }
+    let ip = pod.status.as_ref()?.pod_ip.clone().filter(|ip| !ip.is_empty())?;
+    Some(if ip.contains(':') { format!("[{ip}]") } else { ip })
+}
+
+/// The client port of the pod's member. The spec may name another one by now.
+pub(crate) fn client_port(pod: &Pod) -> Option<i32> {
+    let containers = &pod.spec.as_ref()?.containers;
+    let mut ports = containers.iter().flat_map(|container| container.ports.iter().flatten());
+    let port = ports.find(|port| port.name.as_deref() == Some("client"))?;
+    Some(port.container_port)
+}
+
+/// The node that a pod or a claim belongs to.
+pub(crate) fn node_of<K: ResourceExt>(object: &K) -> Option<NodeName> {
+    object.labels().get(NODE_LABEL).cloned().map(NodeName)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod claims;
 mod hibernation;
 mod other_operator;
+mod spec_in_force;
 mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +17,11 @@ use quorate_cluster::{
 use serde_json::{Value, from_value, json};
 
 use crate::cluster::Cluster;
-use crate::objects::naming::{
+use crate::names::{
     CLUSTER_ID_ANNOTATION, CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, MEMBER_ID_ANNOTATION, NODE_LABEL,
 };
-use crate::read::raw_observation::RawObservation;
-use crate::status::{ClusterStatus, NodePlace, to_kubernetes_time};
+use crate::readings::RawObservation;
+use crate::resource::status::{ClusterStatus, NodePlace, to_kubernetes_time};
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const CLUSTER_ID: ClusterId = ClusterId(0xc1);

@@ -7,8 +7,7 @@ use quorate_cluster::{Fault, NodeName, Timestamp};
 use quorate_plan::StoreProblem;
 use quorate_plan::report::kubernetes::{BudgetConflict, OtherOperator, UnstartedPod};
 
-use super::events::Announcer;
-use crate::memory::RefusedExpansion;
+use super::announcer::Announcer;
 use crate::objects::supporting::SupportingObject;
 
 /// What is kept for the report.
@@ -50,11 +49,11 @@ pub(crate) struct Problems {
 
 /// Something that has happened once, such as a refused request. Unlike a problem, it has no end.
 #[derive(Clone, Debug)]
-pub struct Notice {
+pub(crate) struct Notice {
     /// The reason of the Event.
-    pub reason: &'static str,
+    pub(crate) reason: &'static str,
     /// What happened, and what to do.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 impl Problems {
@@ -72,4 +71,15 @@ impl Problems {
 pub(crate) fn taken_name_that_pods_need(problems: &Problems) -> Option<String> {
     let needed = [SupportingObject::PeerService, SupportingObject::ServiceAccount];
     needed.iter().find_map(|it| problems.taken_names.get(it)).map(ToString::to_string)
+}
+
+/// A request for a larger volume that was refused.
+#[derive(Clone, Debug)]
+pub(crate) struct RefusedExpansion {
+    /// The requested size, as the spec writes it.
+    pub(crate) size: String,
+    /// The reason that the API server gave.
+    pub(crate) why: String,
+    /// When it was requested last.
+    pub(crate) at: Timestamp,
 }

@@ -2,18 +2,18 @@
 //! that is created again. Each operator here is a new one, which knows only what the API server stores.
 
 use quorate_cluster::spec::{API_VERSION, KIND};
-use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
-use quorate_cluster::tls::{TlsMode, TlsStage};
+use quorate_cluster::tls::TlsMode::{self, Disabled, Preferred, Required};
+use quorate_cluster::tls::TlsStage;
 use quorate_cluster::{Defaults, FoundingId};
 use quorate_plan::report::{ProblemKind, ProblemView};
 use serde_json::{Value, from_value, json};
 
-use super::ClusterObject;
 use crate::cluster::Cluster;
 use crate::decide::founding::status_on_volumes;
-use crate::objects::naming::{PROTECTIONS_ANNOTATION, STAGE_ANNOTATION};
+use crate::names::{PROTECTIONS_ANNOTATION, STAGE_ANNOTATION};
 use crate::paper::Paper;
-use crate::status::Phase;
+use crate::resource::ClusterObject;
+use crate::resource::status::Phase;
 
 const MIB: u64 = 1 << 20;
 

@@ -1,6 +1,11 @@
 //! What the operator remembers of a cluster between turns. All of it may be lost at any time: it is then
 //! read again, or a delay starts over.
 
+pub(crate) mod announcer;
+pub(crate) mod availability;
+mod peer_view;
+pub(crate) mod problems;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,11 +19,10 @@ use quorate_reconcile::backup::BackupReport;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::history::ObservationHistory;
 
-use crate::decide::founding::FoundingStage;
-use crate::decide::other_operator::OtherOperatorCheck;
-use crate::read::peer_view::PeerView;
-use crate::status::availability::Availability;
-use crate::status::problems::Problems;
+use self::availability::Availability;
+use self::peer_view::PeerView;
+use self::problems::Problems;
+use crate::readings::founding_stage::FoundingStage;
 use crate::upgrade_gate::UpgradeGate;
 
 /// What is kept of one cluster between turns.
@@ -171,13 +175,19 @@ pub(crate) struct ClusterTls {
     pub(crate) has_reported_missing_name: bool,
 }
 
-/// A request for a larger volume that was refused.
-#[derive(Clone, Debug)]
-pub(crate) struct RefusedExpansion {
-    /// The requested size, as the spec writes it.
-    pub(crate) size: String,
-    /// The reason that the API server gave.
-    pub(crate) why: String,
-    /// When it was requested last.
-    pub(crate) at: Timestamp,
+/// What tells the pods of this operator from those of another one.
+pub(crate) struct OtherOperatorCheck {
+    /// When this executor was created, by the wall clock.
+    pub(crate) executor_created_at: Timestamp,
+    /// The UID of the last pod that this executor has created under each name.
+    pub(crate) own_pods: BTreeMap<String, String>,
+    /// When the report about another operator was last removed from the status, because this
+    /// operator does not see one.
+    pub(crate) cleared_at: Option<Timestamp>,
+}
+
+impl OtherOperatorCheck {
+    fn new(executor_created_at: Timestamp) -> Self {
+        OtherOperatorCheck { executor_created_at, own_pods: BTreeMap::new(), cleared_at: None }
+    }
 }

@@ -10,7 +10,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use super::cluster_client::ClusterClientError;
+use super::error::ClusterClientError;
 
 /// The flags of kubectl that choose a Kubernetes, a user and a namespace.
 #[derive(Clone, Debug, Default)]

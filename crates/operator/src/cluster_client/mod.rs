@@ -1,7 +1,8 @@
 //! Access to `EtcdCluster` resources for `quorate kubectl`: shows clusters and the logs of members,
 //! and writes requests for the operator. It changes no member or pod itself.
 
-use std::path::PathBuf;
+mod error;
+mod kubeconfig;
 
 use futures_util::{AsyncBufReadExt, Stream, StreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -13,95 +14,23 @@ use quorate_cluster::Timestamp;
 use quorate_cluster::time::format_time;
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
-use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
+use quorate_io::tls::managed::{BundleName, Bundles, Purpose};
 use quorate_plan::report::ProblemKind;
 use serde_json::{Value, json};
 
-use crate::kubeconfig::KubeOptions;
-use crate::pods::{
-    MEMBER_CONTAINER, REPLACE_ANNOTATION, RESTORE_CONTAINER, bundle_of, secret_name,
-    shared_server_name,
+pub use self::error::ClusterClientError;
+pub use self::kubeconfig::KubeOptions;
+use crate::memory::announcer::STATUS_WRITTEN;
+use crate::names::{
+    MEMBER_CONTAINER, REPLACE_ANNOTATION, RESTORE_CONTAINER, secret_name, shared_server_name,
 };
+use crate::objects::certificates::bundle_of;
 use crate::resource::ClusterObject;
-use crate::status::ClusterStatus;
-use crate::status::events::STATUS_WRITTEN;
+use crate::resource::status::ClusterStatus;
+use crate::status::MemberPod;
 
 /// Selects the Deployments and the pods of operators.
 pub const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";
-
-/// Why a call to the API server failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ClusterClientError {
-    /// No API server could be found: set KUBECONFIG.
-    #[error("cannot find a Kubernetes API server")]
-    NoKubernetes(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// A kubeconfig is missing or invalid.
-    #[error("cannot use the kubeconfig {}", path.display())]
-    Kubeconfig {
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        source: Box<kube::config::KubeconfigError>,
-    },
-    /// No context is chosen, and this is no pod either.
-    #[error(
-        "cannot find a Kubernetes API server; set KUBECONFIG, or name a context with --context"
-    )]
-    NoContext,
-    /// The kubeconfig or the flags ask for something that cannot work. The text says what to do.
-    #[error("{0}")]
-    Unusable(&'static str),
-    /// The kubeconfig's credential helper has failed, as the text says.
-    #[error("the kubeconfig's credential helper {0}; see whether `kubectl get namespaces` works")]
-    Helper(String),
-    /// The kubeconfig lacks the context with this name.
-    #[error(
-        "the kubeconfig has no context {0}; `kubectl config get-contexts` lists those that it has"
-    )]
-    UnknownContext(String),
-    /// The API server refused a call.
-    #[error("cannot {action}: {message}")]
-    Refused {
-        /// The operation that failed.
-        action: String,
-        /// The HTTP status code.
-        code: u16,
-        /// The API server's reason.
-        message: String,
-    },
-    /// The API server did not answer.
-    #[error("cannot {action}")]
-    Api {
-        /// The operation that failed.
-        action: String,
-        /// Why not.
-        source: Box<kube::Error>,
-    },
-    /// The Secret of the user root is missing or damaged.
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
-    /// The connection broke while a log was read.
-    #[error("the log broke off")]
-    Log(#[source] std::io::Error),
-}
-
-impl ClusterClientError {
-    /// Whether the user's credentials do not allow the call.
-    pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Refused { code: 403, .. })
-    }
-}
-
-/// What Kubernetes reports of a member's pod.
-#[derive(Debug)]
-pub struct MemberPod {
-    /// The pod's name.
-    pub name: Option<String>,
-    /// The Node that runs it; `None` until it is scheduled.
-    pub machine: Option<String>,
-    /// Whether its condition `Ready` is true.
-    pub is_ready: bool,
-}
 
 /// Reads the clusters of one namespace, each with its spec in force, and writes requests on them.
 #[derive(Clone)]

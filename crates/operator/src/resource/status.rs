@@ -25,7 +25,7 @@ use quorate_plan::report::{NodeHealth, ProblemView};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{
+use super::status_encoding::{
     any_object_schema, any_objects_schema, conditions_schema, kubernetes_times, problems_schema,
     serialize_with_dates, time_schema,
 };

@@ -4,7 +4,7 @@
 use quorate_cluster::Timestamp;
 use quorate_plan::report::{ProblemKind, ProblemView, Severity};
 
-use super::{ClusterStatus, Phase};
+use crate::resource::status::{ClusterStatus, Phase};
 
 /// The reason of the Event that ends a `StatusNotWritten`.
 pub(crate) const STATUS_WRITTEN: &str = "StatusWritten";
