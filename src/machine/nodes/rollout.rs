@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
 use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_home::files::AtomicFile;
-use quorate_home::files::AtomicFile;
 use quorate_reconcile::rollout::RolloutReadings;
 use rustix::fs::{Access, access};
 

@@ -29,8 +29,8 @@ use std::{fs, io};
 
 use quorate_cluster::render::{self, NodeConfig};
 use quorate_cluster::{NodeName, ReplaceRequest};
+use quorate_home::NodeHome;
 use quorate_home::files::{create_dirs, replace_text};
-use quorate_home::{NodeHome, ProcessRef};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{ClusterHomeError, io_error};
