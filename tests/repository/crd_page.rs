@@ -151,7 +151,9 @@ fn limits(schema: &Value) -> Vec<String> {
         limits.push(format!("matches `{}`", text(pattern)));
     }
     if let Some(words) = schema.get("enum") {
-        let words: Vec<_> = items(words).iter().map(|word| format!("`{}`", text(word))).collect();
+        // An optional field also allows null, which is not a word that anybody writes.
+        let words = items(words).iter().filter_map(Value::as_str);
+        let words: Vec<_> = words.map(|word| format!("`{word}`")).collect();
         limits.push(format!("one of {}", words.join(", ")));
     }
     if let Some(default) = schema.get("default") {
