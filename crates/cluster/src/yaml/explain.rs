@@ -42,7 +42,7 @@ impl Failure<'_> {
         }
 
         let failed_at = self.error.location().map_or(self.text.len(), |at| at.index());
-        if let Some(error) = self.alias_error().or_else(|| find_likely_cause(self.text, failed_at))
+        if let Some(error) = find_likely_cause(self.text, failed_at).or_else(|| self.alias_error())
         {
             return error;
         }
@@ -87,7 +87,7 @@ impl Failure<'_> {
     }
 }
 
-/// The error for what only `granit-parser` has been asked about, or has refused.
+/// The error for a text that is refused on the word of `granit-parser` alone.
 pub(super) fn explain_scan_error(text: &str, error: &ScanError) -> YamlError {
     let failed_at = offset(error.marker());
     let at = Some(TextPosition::of(text, failed_at));
@@ -95,7 +95,7 @@ pub(super) fn explain_scan_error(text: &str, error: &ScanError) -> YamlError {
         return too_deep_error(at);
     }
 
-    let cause = unknown_alias_error(text, error).or_else(|| find_likely_cause(text, failed_at));
+    let cause = find_likely_cause(text, failed_at).or_else(|| unknown_alias_error(text, error));
     cause.unwrap_or_else(|| syntax_error(at, &error.info()))
 }
 

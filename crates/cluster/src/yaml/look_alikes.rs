@@ -61,14 +61,15 @@ fn line_around(text: &str, offset: usize) -> Range<usize> {
 struct Layout {
     /// The scalars without quotes. In comments, quotes and block scalars, any character may be meant.
     unquoted: Vec<Range<usize>>,
-    /// The outermost lists and mappings in brackets.
+    /// The outermost lists and mappings in brackets. One that is not closed has no end.
     brackets: Vec<Range<usize>>,
+    /// How many brackets are open at the end of what has been read.
+    depth: usize,
 }
 
 impl Layout {
     fn read(text: &str) -> Layout {
         let mut layout = Layout::default();
-        let mut open_brackets = Vec::new();
         let mut scanned_bytes = 0;
 
         for token in tokens(text).map_while(Result::ok) {
@@ -79,14 +80,10 @@ impl Layout {
             match token.token_type() {
                 TokenType::Scalar(ScalarStyle::Plain, _) => layout.unquoted.push(bytes),
                 TokenType::FlowSequenceStart | TokenType::FlowMappingStart => {
-                    open_brackets.push(bytes.start);
+                    layout.open_bracket(bytes.start);
                 }
                 TokenType::FlowSequenceEnd | TokenType::FlowMappingEnd => {
-                    if let Some(start) = open_brackets.pop()
-                        && open_brackets.is_empty()
-                    {
-                        layout.brackets.push(start..bytes.end);
-                    }
+                    layout.close_bracket(bytes.start);
                 }
                 _ => {}
             }
@@ -94,16 +91,35 @@ impl Layout {
 
         // A scanner that fails withholds its last tokens, and the cause is often among them.
         layout.unquoted.push(scanned_bytes..text.len());
-        let unscanned_bracket = text[scanned_bytes..].find(['[', '{']).map(|at| scanned_bytes + at);
-        if let Some(start) = open_brackets.first().copied().or(unscanned_bracket) {
-            layout.brackets.push(start..text.len());
+        for (offset, bracket) in text[scanned_bytes..].match_indices(['[', '{', ']', '}']) {
+            match bracket {
+                "[" | "{" => layout.open_bracket(scanned_bytes + offset),
+                _ => layout.close_bracket(scanned_bytes + offset),
+            }
         }
         layout
     }
 
+    fn open_bracket(&mut self, offset: usize) {
+        if self.depth == 0 {
+            self.brackets.push(offset..usize::MAX);
+        }
+        self.depth += 1;
+    }
+
+    fn close_bracket(&mut self, offset: usize) {
+        if self.depth == 1
+            && let Some(outermost) = self.brackets.last_mut()
+        {
+            outermost.end = offset;
+        }
+        self.depth = self.depth.saturating_sub(1);
+    }
+
     /// Whether the character that was meant would have a meaning to YAML at this byte.
     fn has_indicator_at(&self, text: &str, offset: usize, character: LookAlike) -> bool {
-        if !contains(&self.unquoted, offset) {
+        // The scanner skips a byte order mark at the start, which `serde_yaml` does not.
+        if offset > 0 && !contains(&self.unquoted, offset) {
             return false;
         }
 
@@ -147,6 +163,8 @@ mod tests {
     fn a_look_alike_is_found_in_the_place_of_an_indicator_and_not_within_a_text() {
         for (text, wanted) in [
             ("a:\n\tb: c", Some((2, 1))),
+            ("- {a: b}\n\t- c", Some((2, 1))),
+            ("\u{feff}a: 1\nb: 2", Some((1, 1))),
             ("a:\n  b: 1\n\u{a0}\u{a0}c: 2", Some((3, 1))),
             ("a:\u{3000}b", Some((1, 3))),
             ("a: 1\n \u{a0}\nb: 2", Some((2, 2))),

@@ -356,9 +356,13 @@ fn a_config_file_is_read_as_etcd_reads_it_and_its_text_as_it_was_typed() {
             [format!("initial-cluster-token={token}")]
         );
     }
+    assert_eq!(
+        read("name: &a 76770e4\ninitial-cluster-token: *a"),
+        ["initial-cluster-token=76770e4", "name=76770e4"]
+    );
     // What cannot be told is asked for, and never guessed.
-    let anchored = parse_yaml("initial-cluster-token: &a 76770e4").expect_err("refused");
-    assert!(anchored.to_string().ends_with("write it in quotes"), "{anchored}");
+    let merged = parse_yaml("<<: {initial-cluster-token: 76770e4}").expect_err("refused");
+    assert!(merged.to_string().ends_with("write it in quotes"), "{merged}");
     for (text, wanted) in [
         ("Name: a\nENABLE-V2: yes\nproxy: off", vec!["enable-v2=true", "name=a", "proxy=off"]),
         (

@@ -336,7 +336,7 @@ fn a_file_with_nothing_of_ours_in_it_is_refused_with_what_to_begin_with() {
     for text in ["hello", "- a", "5"] {
         assert!(line(text).contains("the file holds no mapping of fields"), "{text:?}");
     }
-    for text in ["{", "a: b: c", "\u{0}", "a: *x", "a: [b"] {
+    for text in ["{", "a: b: c", "\u{0}", "a: [b"] {
         assert!(line(text).contains("this is not YAML"), "{text:?}: {}", line(text));
     }
 }

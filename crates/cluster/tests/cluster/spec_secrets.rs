@@ -33,7 +33,10 @@ fn a_syntax_error_does_not_repeat_a_password() {
         ("password: !!int a4711", "put it in quotes"),
         ("password: 471147114711471147114711", "put it in quotes"),
         ("password: [ ::a4711]", "correct it here"),
-        ("password: *a4711", "correct it here"),
+        (
+            "password: *a4711",
+            "put the value in quotes, as in \"*.example.org\", or correct the name",
+        ),
         ("password: @a4711", "correct it here"),
     ] {
         let text = format!("spec:\n  auth:\n    users:\n    - {line}\n      name: app\n");
