@@ -13,7 +13,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::yaml_print::{CLIENT_TLS_SECTION, PEER_TLS_SECTION};
 use super::{NodeConfig, RenderError};
-use crate::yaml::{PathPart, YamlError};
+use crate::yaml::{Outline, PathPart, YamlError};
 use crate::{
     ConfigFileKey, SettingError, ValueKind, find_setting, format_duration_nanos, known_settings,
     parse_duration_nanos, similar_setting, yaml,
@@ -49,9 +49,12 @@ pub fn parse_yaml(text: &str) -> Result<NodeConfig, RenderError> {
 /// As for [`parse_yaml`], but a value only has to be of the right type, and an unknown key is an
 /// error only if it is similar to a known one.
 pub fn yaml_settings(text: &str) -> Result<FileSettings, RenderError> {
+    let document = only_document(text)?;
+    let outline = Outline::read(text);
+
     let mut found = FileSettings::default();
-    for (key, value) in only_document(text)? {
-        let field = FileField { text, path: vec![PathPart::Key(key_text(&key))] };
+    for (key, value) in document {
+        let field = FileField { outline: &outline, path: vec![PathPart::Key(key_text(&key))] };
         let name = field.key().to_ascii_lowercase();
         match (name.as_str(), value) {
             (CLIENT_TLS_SECTION | PEER_TLS_SECTION | SOCKET_SECTION, Value::Null) => {}
@@ -247,8 +250,7 @@ impl FileSettings {
                 return Err(bad("text; write its parts in one line, with commas between them"));
             }
             // The parser has turned the value into a number or boolean, so the typed text is looked
-            // up in the file. If the value has a YAML anchor or is an alias, that text is not
-            // found.
+            // up in the file. It is not found if the field comes from a merge key.
             (ValueKind::Text, value) => {
                 field.text_of(value).ok_or_else(|| bad("text; write it in quotes"))?
             }
@@ -273,15 +275,15 @@ impl FileSettings {
 /// A field in the file. With its path, the characters that were typed as its value can be looked
 /// up.
 struct FileField<'a> {
-    /// The text of the whole file.
-    text: &'a str,
+    /// The outline of the whole file.
+    outline: &'a Outline<'a>,
     path: Vec<PathPart>,
 }
 
 impl FileField<'_> {
     fn child(&self, part: PathPart) -> FileField<'_> {
         let path = self.path.iter().cloned().chain([part]).collect();
-        FileField { text: self.text, path }
+        FileField { outline: self.outline, path }
     }
 
     fn key(&self) -> &str {
@@ -297,7 +299,7 @@ impl FileField<'_> {
         match value {
             Value::String(text) => Some(text.clone()),
             Value::Number(_) | Value::Bool(_) => {
-                yaml::plain_scalar(self.text, &self.path).map(str::to_owned)
+                self.outline.plain_scalar(&self.path).map(str::to_owned)
             }
             _ => None,
         }

@@ -24,6 +24,7 @@ use serde_yaml::Value;
 pub use self::events::MAX_NESTING;
 use self::explain::{Failure, explain_scan_error};
 pub use self::look_alikes::look_alike_error;
+pub(crate) use self::outline::Outline;
 pub use self::outline::{line_of, line_of_document, offset_of, plain_scalar};
 pub use self::path::{PathPart, convert_path, format_path, parse_path};
 pub use self::print::to_yaml_text;

@@ -27,29 +27,27 @@ pub fn offset_of(text: &str, path: &[PathPart], skip: usize) -> Option<usize> {
 /// The value at `path` exactly as it was typed, for example `1e3`, which the parser turns into the
 /// number 1000. `None` for a mapping, a list, nothing, and a text in quotes or with a tag.
 pub fn plain_scalar<'a>(text: &'a str, path: &[PathPart]) -> Option<&'a str> {
-    let outline = Outline::read(text);
-    match outline.content(outline.find(path, 0)?.value?) {
-        Content::Scalar { typed, .. } => *typed,
-        _ => None,
-    }
+    Outline::read(text).plain_scalar(path)
 }
 
 /// The line of the first field in the document with this number, counted from 0.
 pub fn line_of_document(text: &str, number: usize) -> Option<usize> {
-    let outline = Outline::read(text);
-    let root = &outline.nodes[*outline.roots.get(number)?];
-    Some(TextPosition::of(text, root.offset).line)
+    let offset = *Outline::read(text).document_offsets.get(number)?;
+    Some(TextPosition::of(text, offset).line)
 }
 
 /// The index of a node in [`Outline::nodes`].
 type NodeIndex = usize;
 
 /// The structure of a text up to its first syntax error, before which a field can still be found.
+/// Whoever looks for many fields keeps this, so that the text is read only once.
 #[derive(Default)]
-struct Outline<'a> {
+pub(crate) struct Outline<'a> {
     nodes: Vec<Node<'a>>,
-    /// The outermost node of each document.
+    /// The outermost node of each document that is a list or a mapping.
     roots: Vec<NodeIndex>,
+    /// The byte at which the content of each document begins.
+    document_offsets: Vec<usize>,
 }
 
 struct Node<'a> {
@@ -66,8 +64,12 @@ enum Content<'a> {
         typed: Option<&'a str>,
     },
     List(Vec<NodeIndex>),
-    /// Each key is followed by its value.
-    Mapping(Vec<NodeIndex>),
+    Mapping {
+        /// Each key is followed by its value.
+        children: Vec<NodeIndex>,
+        /// For the text of each key, all its positions in `children`.
+        keys: BTreeMap<Cow<'a, str>, Vec<usize>>,
+    },
     /// The node that has the anchor, which is never an alias itself.
     Alias(NodeIndex),
 }
@@ -81,7 +83,7 @@ struct Field {
 }
 
 impl<'a> Outline<'a> {
-    fn read(text: &'a str) -> Outline<'a> {
+    pub(crate) fn read(text: &'a str) -> Outline<'a> {
         let mut outline = Outline::default();
         let mut open_collections = Vec::new();
         let mut anchored_nodes = BTreeMap::new();
@@ -105,7 +107,7 @@ impl<'a> Outline<'a> {
                 }
                 Event::MappingStart(..) => {
                     open_collections.push(index);
-                    Content::Mapping(Vec::new())
+                    Content::Mapping { children: Vec::new(), keys: BTreeMap::new() }
                 }
                 Event::SequenceEnd | Event::MappingEnd => {
                     open_collections.pop();
@@ -123,13 +125,38 @@ impl<'a> Outline<'a> {
         outline
     }
 
+    /// As [`plain_scalar`].
+    pub(crate) fn plain_scalar(&self, path: &[PathPart]) -> Option<&'a str> {
+        match self.content(self.find(path, 0)?.value?) {
+            Content::Scalar { typed, .. } => *typed,
+            _ => None,
+        }
+    }
+
     fn add(&mut self, parent: Option<NodeIndex>, span: Span, content: Content<'a>) {
         let index = self.nodes.len();
-        self.nodes.push(Node { offset: offset(&span.start), content });
+        let offset = offset(&span.start);
+        self.nodes.push(Node { offset, content });
 
+        let text = match &self.nodes[index].content {
+            Content::Scalar { value, .. } => Some(value.clone()),
+            _ => None,
+        };
         match parent.map(|parent| &mut self.nodes[parent].content) {
-            Some(Content::List(children) | Content::Mapping(children)) => children.push(index),
-            _ => self.roots.push(index),
+            Some(Content::List(items)) => items.push(index),
+            Some(Content::Mapping { children, keys }) => {
+                let is_key = children.len().is_multiple_of(2);
+                if is_key && let Some(key) = text {
+                    keys.entry(key).or_default().push(children.len());
+                }
+                children.push(index);
+            }
+            _ => {
+                self.document_offsets.push(offset);
+                if text.is_none() {
+                    self.roots.push(index);
+                }
+            }
         }
     }
 
@@ -159,17 +186,13 @@ impl<'a> Outline<'a> {
                 let item = *items.get(*index)?;
                 Some(Field { offset: self.nodes[item].offset, value: Some(item) })
             }
-            (Content::Mapping(children), PathPart::Key(key)) => {
-                let mut entries = children.chunks(2).filter(|entry| self.is_text(entry[0], key));
-                let entry = entries.nth(skip)?;
-                Some(Field { offset: self.nodes[entry[0]].offset, value: entry.get(1).copied() })
+            (Content::Mapping { children, keys }, PathPart::Key(key)) => {
+                let position = *keys.get(key.as_str())?.get(skip)?;
+                let offset = self.nodes[children[position]].offset;
+                Some(Field { offset, value: children.get(position + 1).copied() })
             }
             _ => None,
         }
-    }
-
-    fn is_text(&self, node: NodeIndex, text: &str) -> bool {
-        matches!(self.content(node), Content::Scalar { value, .. } if value == text)
     }
 }
 

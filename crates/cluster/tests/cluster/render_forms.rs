@@ -342,6 +342,14 @@ fn a_config_file_that_etcd_would_not_read_is_refused() {
     assert_eq!(parse_yaml(&print_yaml(&config).expect("printed")), Ok(config));
 }
 
+/// If the file were read again for each number, this would take hours.
+#[test]
+fn a_long_list_of_numbers_in_a_config_file_is_read_at_once() {
+    let text = format!("cipher-suites: [{}]", "1e3, ".repeat(20_000));
+    let config = parse_yaml(&text).expect("a config file");
+    assert_eq!(config.extra["cipher-suites"], vec!["1e3"; 20_000].join(","));
+}
+
 #[test]
 fn a_config_file_is_read_as_etcd_reads_it_and_its_text_as_it_was_typed() {
     let read = |text: &str| {
