@@ -7,20 +7,20 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{IsTerminal, Write, self};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_cluster::{Exit, ExitKind};
 use quorate_node::embedded::{LogLevel, LogOutput, LogSettings};
 use serde_json::{Map, Value, json};
-use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
+use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter as _, MakeWriterExt as _};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::log_queue::LogQueue;
@@ -39,26 +39,20 @@ const LIBRARY_LEVELS: &str = "\
     rustls=off,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 
-/// The names by which a filter can select a part of Quorate, and the targets under which those parts
-/// log. Of several that match a name, the first one applies.
+/// The parts of Quorate that a filter can name as modules, and the targets under which they log.
 const MODULE_TARGETS: &[(&str, &str)] = &[
-    ("quorate::execute::hosts", "quorate::hosts"),
-    ("quorate::execute::local", "quorate::local"),
-    ("quorate::execute::pods", "quorate_operator"),
-    ("quorate::execute", "quorate_reconcile"),
-    ("quorate::tls", "quorate_io::tls"),
-    ("quorate::wal", "quorate_home::wal"),
+    ("quorate::agent", "quorate_agent"),
     ("quorate::backup", "quorate_backup"),
     ("quorate::client", "quorate_client"),
-    ("quorate::engine::platform::sockets", "quorate_io::sockets"),
     ("quorate::engine", "quorate_engine"),
     ("quorate::home", "quorate_home"),
-    ("quorate::node::home", "quorate_home"),
     ("quorate::node", "quorate_node"),
     ("quorate::operator", "quorate_operator"),
+    ("quorate::reconcile", "quorate_reconcile"),
+    ("quorate::tls", "quorate_io::tls"),
 ];
 
-/// Lets a filter name a crate as a module, such as `crate::engine::raft=debug`.
+/// Lets a filter name a crate as a module, such as `quorate::engine::raft=debug`.
 fn with_crate_targets(filter: &str) -> String {
     let split = |it: &str| it.find(['=', '[']).unwrap_or(it.len());
     let mut given: Vec<_> = filter.split(',').map(|it| it.split_at(split(it))).collect();
@@ -253,16 +247,16 @@ mod tests {
 
     #[test]
     fn a_filter_may_name_a_crate_as_a_module() {
-        let nested = "warn,crate::execute::pods=error,crate::execute=debug";
+        let nested = "warn,quorate::operator::pods=error,quorate::operator=debug";
         for (filter, target, is_logged) in [
             ("quorate=debug", "quorate_engine::raft", true),
-            ("info,crate::engine::raft=debug", "quorate_engine::raft::start", true),
-            ("info,crate::engine::raft=debug", "quorate_engine::api", false),
-            ("debug,crate::node=off", "quorate_node::run", false),
+            ("info,quorate::engine::raft=debug", "quorate_engine::raft::start", true),
+            ("info,quorate::engine::raft=debug", "quorate_engine::api", false),
+            ("debug,quorate::node=off", "quorate_node::run", false),
             ("quorate::tls", "quorate_io::tls::context", true),
-            (nested, "quorate::hosts::agent", true),
+            (nested, "quorate_operator::read", true),
             (nested, "quorate_operator::pods::turn", false),
-            ("info,crate::operator::controller=debug", "quorate_operator::controller", true),
+            ("info,quorate::operator::controller=debug", "quorate_operator::controller", true),
         ] {
             let targets: Targets = with_crate_targets(filter).parse().unwrap();
             assert_eq!(targets.would_enable(target, &Level::DEBUG), is_logged, "{filter} {target}");
