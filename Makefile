@@ -29,6 +29,7 @@ clippy = cargo clippy --locked $(with_fuzz) $(1) --all-targets -- -D warnings &&
 	cargo clippy --locked $(with_fuzz) $(1) $(addprefix --test=,$(filter-out simulation,$(names))) -- -D warnings
 # The simulation and the walk only compute, so their own crates are optimised.
 optimised = $(cargo_test) --config .config/optimised.toml --features quorate-engine/simulation
+unoptimised = --no-default-features --config profile.dev.package.quorate-engine.opt-level=0
 stages = sh scripts/stages.sh
 ROUNDS ?= 25
 REPEATS ?= 5
@@ -40,9 +41,10 @@ help:
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
 	@echo "CONTRIBUTING.md lists the other targets."
 
-# With the examples, the crates get the same features as for the tests, which then reuse this build.
+# This leaves out jemalloc and the engine's optimisation, which take longest. The features are those that
+# the tests turn on, so that they reuse all other dependencies.
 try: prepare-build ## Build quickly, and run three members until Ctrl-C; ARGS="-f FILE" for your own cluster
-	cargo build --locked --bins --examples
+	cargo build --locked --package quorate --bin quorate $(unoptimised) --features tokio/test-util,quorate-operator/paper
 	@echo "This build is not optimised, so do not measure it. \`make up\` runs the optimised one."
 	@echo "Other terminals find \`quorate\` with: export PATH=\"$(abspath $(OUT))/debug:\$$PATH\""
 	@exec $(OUT)/debug/quorate up $(ARGS)
