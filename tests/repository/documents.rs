@@ -13,13 +13,14 @@ use quorate_reconcile::metrics::SPEC_REFUSED;
 
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The documents outside of `docs/`.
-const DOCUMENTS: [&str; 7] = [
+const DOCUMENTS: [&str; 8] = [
     "README.md",
     "CHANGELOG.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "benches/README.md",
     "charts/quorate/README.md",
+    "crates/engine/README.md",
     "deploy/README.md",
 ];
 /// The reference of all fields of `EtcdCluster`, which is generated.

@@ -14,9 +14,6 @@ use super::source::{self, Named};
 use super::test_code::without_tests;
 use super::{is_in, module, rust_files};
 
-/// The crates whose modules may still form cycles.
-const NOT_YET_CHECKED: &[&str] = &["cluster", "quorate", "reconcile"];
-
 /// The name of the module that consists of the code in `lib.rs`.
 const LIB: &str = "lib";
 
@@ -28,7 +25,6 @@ fn the_modules_of_no_crate_form_a_cycle() {
         let name = entry.file_name().to_string_lossy().into_owned();
         folders.insert(name.clone(), format!("crates/{name}/src"));
     }
-    folders.retain(|name, _| !NOT_YET_CHECKED.contains(&name.as_str()));
 
     let mut faults = Vec::new();
     for (name, folder) in folders {
