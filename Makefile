@@ -35,7 +35,7 @@ ROUNDS ?= 25
 REPEATS ?= 5
 SECONDS ?= 600
 # The former releases.
-FORMER ?= fe5edd1 6491164 28e71fb d93a304 42450b37
+FORMER ?= 42450b37
 
 help:
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile

@@ -19,21 +19,6 @@ for commit; do
     sh scripts/compare-release.sh "$commit" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
     cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
     cargo test --locked --test node -- --ignored extract::a_former_release
-    # The layout below member/ came after d93a304. Releases before 5043883 cannot read store 2 at all.
-    if git merge-base --is-ancestor 5043883 "$commit" && git merge-base --is-ancestor "$commit" d93a304; then
-        cargo test --locked --test node -- --ignored runbooks::a_former_release
-    fi
-    # Data format 2 came with this commit, and the test is about members that do not know it.
-    if ! git merge-base --is-ancestor 0a5c702 "$commit"; then
-        cargo test --locked --test torture -- --ignored --nocapture prevents_authentication
-    fi
-    # The same holds for data format 3.
-    if ! git merge-base --is-ancestor 45130a6 "$commit"; then
-        cargo test --locked --test torture -- --ignored --nocapture is_handed_over_once
-    fi
-    # Clusters on several hosts came with this commit.
-    if git merge-base --is-ancestor 49cc1bd "$commit"; then
-        cargo test --locked --test hosts -- --ignored former_release
-    fi
+    cargo test --locked --test hosts -- --ignored former_release
     sh scripts/e2e-testbed.sh --if-possible --ignored former_release
 done

@@ -260,7 +260,6 @@ fn write_peer_seeds() {
         [id(11), vec![1], long(command.as_bytes())].concat(),
         [id(12), vec![2], long(membership)].concat(),
     ];
-    let offered = sample_snapshot().to_messages(100).expect("a snapshot");
     let messages = [
         (WireFormat::Vote, vote.clone()),
         (WireFormat::Payload(1), command.as_bytes().to_vec()),
@@ -272,7 +271,7 @@ fn write_peer_seeds() {
         (WireFormat::Transfer, [vote, id(2)[8..].to_vec(), some(12)].concat()),
         (WireFormat::Begin, id(12)),
         (WireFormat::Received, id(12)),
-        (WireFormat::Chunk, offered.chunks[0].to_vec()),
+        (WireFormat::Chunk, sample_snapshot().first_chunk().expect("a record").to_vec()),
     ];
     for (form, bytes) in messages {
         assert!(form.reencode(bytes.clone().into()).is_some(), "{form:?} is refused");

@@ -126,17 +126,13 @@ fn a_former_release_receives_and_sends_a_snapshot() {
                 if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
             });
         };
-        // A second voter would cost the quorum, without which Quorate 0.1 does not join.
         etcdctl(&leader, &["member", "add", &new.name, "--peer-urls", &new.peer, "--learner"]);
         new.start(&["--initial-cluster-state=existing"]);
         let learner = eventually("the learner", new.patience, || wire::status(&new.client)).member;
         etcdctl(&leader, &["member", "promote", &format!("{learner:x}")]);
         new.serves();
         assert_eq!(state_of(&new), expected);
-        // The second wording is that of Quorate 0.1.
-        let (log, wordings) =
-            (new.log(), ["installed a snapshot", "a snapshot of the leader took"]);
-        assert!(wordings.iter().any(|it| log.contains(it)), "{log}");
+        assert!(new.log().contains("installed a snapshot"), "{}", new.log());
         etcdctl(&new, &["member", "remove", &format!("{id:x}")]);
         new.serves();
         leader = new;

@@ -170,22 +170,6 @@ fn existing_data_keeps_its_layout_until_it_is_converted_which_survives_a_kill() 
     assert!(pod.data().join("member/quorate/quorate-stamp.json").exists());
 }
 
-#[test]
-#[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade` builds it"]
-fn a_former_release_refuses_data_below_member_and_opens_it_once_it_is_converted() {
-    let pod = with_snapshot(pod("only"));
-    let former = in_place_of(&pod, self::pod("only"));
-    former.use_program(std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER names a program"));
-    assert!(!former.start(&[]).wait().success());
-    delete_dir(pod.dir().join("etcd.quorate"));
-    assert!(!former.start(&[]).wait().success());
-    assert_eq!(convert(&pod, "top").0, 0);
-    assert_eq!(value(former.start(&[])), "latest");
-    former.stop();
-    assert_eq!(convert(&pod, "member").0, 0);
-    assert_eq!(served_value(&pod, &[]), "latest");
-}
-
 /// As in etcd's manual, the flags name no other member.
 fn start_restored(pod: &Member) -> &Member {
     delete_dir_if_exists(&pod.dir().join("etcd.quorate"));

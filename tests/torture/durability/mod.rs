@@ -10,7 +10,6 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod damage;
-mod data_format;
 mod load;
 mod nodes;
 mod probes;

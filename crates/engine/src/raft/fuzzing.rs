@@ -1,19 +1,20 @@
 //! What the fuzz targets need of raft: its messages, its log entries and its snapshots. Compiled
-//! only for them; it contains no logic of its own.
+//! only for them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::adapter::codec;
+use super::adapter::codec::{self, Decoder, Encoder, Malformed};
 use super::adapter::types::{LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 use super::snapshot::incoming::{self, ReceiveError};
 use super::snapshot::outgoing::{
-    self, ChunkForm, FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish, SnapshotSize,
+    self, FinishAssembler, SnapshotBegin, SnapshotFinish, SnapshotSize,
 };
+use super::snapshot::stored_chunk::{StoredChunk, StoredChunkEncoder};
 use crate::apply::State;
-use crate::checkpoint::{Batch, Checkpoint, MemoryCheckpoint};
-use crate::mvcc::{KeyValueHash, RecordSource, Revision};
+use crate::checkpoint::{Batch, BlockEncoder, Checkpoint, MemoryCheckpoint};
+use crate::mvcc::{KeyValueHash, Record, RecordSource, Revision};
 
 /// The encodings that raft reads. The fuzz corpus uses their names for its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +91,15 @@ impl WireFormat {
                 outgoing::decode_last_revision(bytes).ok().map(outgoing::encode_last_revision)
             }
             WireFormat::Chunk => {
-                let chunk = SnapshotChunk::decode(bytes).ok()?;
-                Some(SnapshotChunk::encode(chunk.id, &chunk.into_records().ok()?))
+                let chunk = StoredChunk::decode(bytes).ok()?;
+                let mut encoder = StoredChunkEncoder::new(chunk.id, chunk.after);
+                for record in chunk.block().ok()?.records() {
+                    // Such an input is larger than any chunk that a leader sends.
+                    if encoder.add(record).is_some() {
+                        return None;
+                    }
+                }
+                encoder.take()
             }
         }
     }
@@ -102,10 +110,43 @@ const QUOTA_BYTES: u64 = 1 << 30;
 /// The messages of a snapshot, in the order in which they are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMessages {
-    /// The messages with records.
+    /// The records, with plain values. On the wire each has a checksum, which no fuzzer would get past.
     pub chunks: Vec<Bytes>,
     /// The pieces of the last message.
     pub pieces: Vec<Bytes>,
+}
+
+/// Encodes one of [`SnapshotMessages::chunks`]: a CRC-32C, the snapshot's ID, and the records.
+fn encode_plain_chunk(id: LogId, records: &[Record]) -> Bytes {
+    let mut body = Encoder::default();
+    outgoing::encode_log_id(&mut body, &id);
+    for record in records.iter().map(Record::borrowed) {
+        outgoing::encode_revision(&mut body, record.revision);
+        body.length(record.encoded_len());
+        record.encode_parts(|part| body.0.extend_from_slice(part));
+    }
+    [&crc32c::crc32c(&body.0).to_le_bytes()[..], &body.0[..]].concat().into()
+}
+
+fn decode_plain_chunk(bytes: Bytes) -> Result<(LogId, Vec<Record>), Malformed> {
+    let mut decoder = Decoder(bytes);
+    if decoder.u32()? != crc32c::crc32c(&decoder.0) {
+        return Err(Malformed("a chunk's checksum is wrong".to_owned()));
+    }
+    let id = outgoing::decode_log_id(&mut decoder)?;
+
+    let mut records = Vec::new();
+    while !decoder.0.is_empty() {
+        let revision = outgoing::decode_revision(&mut decoder)?;
+        let record = Record::decode(revision, &decoder.bytes()?);
+        records.push(record.map_err(|error| Malformed(error.to_string()))?);
+    }
+    Ok((id, records))
+}
+
+/// The hash that the last message of a snapshot has.
+fn hash_as_stored(state: &State) -> Option<KeyValueHash> {
+    BlockEncoder::hash_all(&state.kv.scan(0).ok()?).ok()
 }
 
 /// A state that can be sent as a snapshot, or that was received as one.
@@ -155,6 +196,20 @@ impl SnapshotState {
         self.state.encode_snapshot_metadata()
     }
 
+    /// The first message with records, as a leader sends it.
+    pub fn first_chunk(&self) -> Option<Bytes> {
+        let start = Revision::default();
+        let mut encoder = StoredChunkEncoder::new(self.id, start);
+        let mut full = None;
+        let scan = self.state.kv.scan(0).ok()?;
+        let read = scan.for_each_as_stored(start, &mut |record| {
+            full = full.take().or(encoder.add(record));
+            std::ops::ControlFlow::Continue(())
+        });
+        read.ok()?;
+        full.or_else(|| encoder.take())
+    }
+
     /// Encodes the messages of a snapshot of this state, with `records_per_chunk` records in each
     /// chunk.
     pub fn to_messages(&self, records_per_chunk: usize) -> Option<SnapshotMessages> {
@@ -165,8 +220,8 @@ impl SnapshotState {
             std::ops::ControlFlow::Continue(())
         })
         .ok()?;
-        let chunk = |records: &[_]| SnapshotChunk::encode(self.id, records);
-        let hashed = self.hash()?;
+        let chunk = |records: &[_]| encode_plain_chunk(self.id, records);
+        let hashed = hash_as_stored(&self.state)?;
         let finish = SnapshotFinish {
             vote: self.vote,
             meta: SnapshotMeta {
@@ -174,7 +229,6 @@ impl SnapshotState {
                 last_membership: self.membership.clone(),
             },
             state_metadata: self.state_metadata(),
-            form: ChunkForm::Plain,
             hash: hashed.hash,
             revision: hashed.revision,
         };
@@ -198,8 +252,7 @@ impl SnapshotState {
         let to_text = |it: ReceiveError| it.to_string();
         let (checkpoint, mut snapshot_id) = (MemoryCheckpoint::default(), None);
         for bytes in messages.chunks {
-            let chunk = SnapshotChunk::decode(bytes).map_err(|it| it.to_string())?;
-            let (id, mut records) = (chunk.id, chunk.into_records().map_err(|it| it.to_string())?);
+            let (id, mut records) = decode_plain_chunk(bytes).map_err(|error| error.to_string())?;
             if *snapshot_id.get_or_insert(id) != id {
                 return Err(to_text(ReceiveError::NotBegun(id)));
             }
@@ -219,9 +272,9 @@ impl SnapshotState {
             let records = Arc::clone(&checkpoint) as Arc<dyn RecordSource>;
             if fix_hash
                 && let Ok(state) = State::open(Arc::clone(&records), metadata.clone(), QUOTA_BYTES)
-                && let Ok(KeyValueHash { hash, revision, .. }) = state.kv.hash(0)
+                && let Some(KeyValueHash { hash, revision, .. }) = hash_as_stored(&state)
             {
-                (finish.form, finish.hash, finish.revision) = (ChunkForm::Plain, hash, revision);
+                (finish.hash, finish.revision) = (hash, revision);
             }
             let state = incoming::open_and_check(records, metadata, &finish, id, QUOTA_BYTES)
                 .map_err(to_text)?;

@@ -38,7 +38,7 @@ pub struct UnknownCaller {
     /// Whether its cluster has another ID.
     pub is_of_other_cluster: bool,
     /// Whether it is of another cluster, and says that the member which it expects has had data. Members
-    /// of 0.4 and earlier do not say.
+    /// of 0.4 do not say.
     pub has_seen_data: bool,
     /// Whether it wants to send entries, as only a leader does.
     pub is_leader: bool,

@@ -1,8 +1,8 @@
 //! Hashes the store for the corruption checks of this member and of its peers.
 //!
-//! Peers ask for the page `/members/hashkv/INDEX/REVISION/COMPACTED`, which a member of an earlier
-//! release answers with 404. Hashing can take longer than the peer port allows for a request, so it
-//! runs on another thread, and the caller repeats its request until the hash is there.
+//! Peers ask for the page `/members/hashkv/INDEX/REVISION/COMPACTED`. Hashing can take longer than the
+//! peer port allows for a request, so it runs on another thread, and the caller repeats its request
+//! until the hash is there.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ pub enum FrameKind {
     /// Requests a [`FrameKind::Pong`], to check the connection.
     Ping = 5,
     /// The answer to a [`FrameKind::Ping`], with the ID 0. With the ID of a call, it reports that more
-    /// of this call has arrived. Releases before 0.4 send no such reports, and take them as signs of life.
+    /// of this call has arrived.
     Pong = 6,
     /// No more calls are accepted on this connection. The body is empty or a
     /// [`Refusal`](super::Refusal).

@@ -213,7 +213,7 @@ pub(super) fn write_has_seen_data(headers: &mut HeaderMap, has_seen_data: bool) 
     headers.insert(SEEN_DATA_HEADER, to_header_value(has_seen_data));
 }
 
-/// `None` for a member of 0.4 or earlier, which does not say.
+/// `None` for a member of 0.4, which does not say.
 pub(super) fn read_has_seen_data(headers: &HeaderMap) -> Option<bool> {
     parse_header(headers, &SEEN_DATA_HEADER).ok()
 }

@@ -252,7 +252,7 @@ impl From<AppendResult<RaftTypes>> for AppendResponse {
     fn from(result: AppendResult<RaftTypes>) -> AppendResponse {
         match result {
             Ok(_) => AppendResponse::Success,
-            // Former releases could not read a hint. Without one, the leader bisects.
+            // A leader of 0.4 could not read a hint. Without one, the leader bisects.
             Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendResponse::Conflict,
             Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
         }

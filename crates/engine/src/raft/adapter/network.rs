@@ -262,7 +262,7 @@ impl RaftNetworkV2<RaftTypes> for PeerClient {
         assert!(request.entries.is_empty(), "an earlier answer must not acknowledge entries");
         let (peer, range) = (self.peer()?, SentRange::of(&request));
         let body = self.network.encode_append_request(&request);
-        // The answer takes a round trip. A follower of a former release also waits for its disk.
+        // The answer takes a round trip, which can be longer than the interval of the heartbeats.
         let limit = 2 * self.network.shared.election_timeout;
         let heartbeat = async move { (range, peer.call(methods::APPEND, &body, limit).await) };
         let mut latest = None;

@@ -1,7 +1,6 @@
 //! Sends the messages of a snapshot to a follower.
 //!
-//! A follower of this release gets the records as they are stored, several chunks at a time. One of a
-//! former release gets plain records, and each chunk only after its answer to the one before.
+//! The follower gets the records as they are stored, several chunks at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use crate::mvcc::StoreError;
 use crate::raft::member::methods;
 use crate::raft::snapshot::log_holds::LogHold;
 use crate::raft::snapshot::outgoing::{
-    self, ChunkForm, OutgoingSnapshot, SnapshotBegin, SnapshotFinish, SnapshotSize,
+    self, OutgoingSnapshot, SnapshotBegin, SnapshotFinish, SnapshotSize,
 };
 use crate::transport::{CallError, Peer};
 
@@ -49,23 +48,21 @@ impl PeerClient {
         snapshot: &Arc<OutgoingSnapshot>,
     ) -> SendResult<Vote> {
         let transfer = Transfer { client: self, peer: self.peer()?, snapshot };
-        let form = transfer.announce().await?;
+        transfer.announce().await?;
+
         let begin = SnapshotBegin { id: snapshot.id }.encode();
         let received = transfer.call(methods::SNAPSHOT_BEGIN, &begin, CHUNK_TIMEOUT).await?;
         let received = outgoing::decode_last_revision(received).map_err(to_unreachable_error)?;
+
         // The log is held only now, because openraft also tries this with a follower that is down.
         let hold = self.network.checkpointer.log_holds.hold(snapshot.id.index + 1);
-        let chunks = snapshot.chunks(received, form);
-        match form {
-            ChunkForm::Plain => transfer.send_one_by_one(chunks, &hold).await?,
-            ChunkForm::Stored => transfer.send_in_window(chunks, &hold).await?,
-        }
-        let hash = snapshot.hash(form).await.map_err(read_error)?;
+        transfer.send_in_window(snapshot.chunks(received), &hold).await?;
+
+        let hash = snapshot.hash().await.map_err(read_error)?;
         let finish = SnapshotFinish {
             vote,
             meta: snapshot.meta.clone(),
             state_metadata: snapshot.state_metadata.clone(),
-            form,
             hash: hash.hash,
             revision: hash.revision,
         };
@@ -73,6 +70,7 @@ impl PeerClient {
         for piece in finish.encode(&snapshot.id) {
             answer = transfer.call(methods::SNAPSHOT_FINISH, &piece, INSTALL_TIMEOUT).await?;
         }
+
         transfer.record_progress(&hold);
         self.network.snapshot_cache.remove(snapshot.id);
         Ok(codec::decode_vote(answer).map_err(to_unreachable_error)?)
@@ -80,25 +78,11 @@ impl PeerClient {
 }
 
 impl Transfer<'_> {
-    /// Has the follower check its room, and learns which chunks it knows.
-    async fn announce(&self) -> SendResult<ChunkForm> {
+    /// Has the follower check its room.
+    async fn announce(&self) -> SendResult<()> {
         let OutgoingSnapshot { id, disk_bytes, .. } = *self.snapshot;
         let size = SnapshotSize { id, disk_bytes }.encode();
-        match self.peer.call_bulk(methods::SNAPSHOT_SIZE, &size, CHUNK_TIMEOUT).await {
-            Ok(answer) if answer == methods::TAKES_STORED_CHUNKS => Ok(ChunkForm::Stored),
-            Ok(_) => Ok(ChunkForm::Plain),
-            Err(CallError::Failed { failure, .. }) if failure.code == methods::ERROR_MALFORMED => {
-                Ok(ChunkForm::Plain)
-            }
-            Err(error) => Err(self.call_error(&error)),
-        }
-    }
-
-    async fn send_one_by_one(&self, mut chunks: Chunks, hold: &LogHold) -> SendResult<()> {
-        while let Some(chunk) = chunks.recv().await {
-            self.call(methods::SNAPSHOT_CHUNK, &chunk.map_err(read_error)?, CHUNK_TIMEOUT).await?;
-            self.record_progress(hold);
-        }
+        self.call(methods::SNAPSHOT_SIZE, &size, CHUNK_TIMEOUT).await?;
         Ok(())
     }
 

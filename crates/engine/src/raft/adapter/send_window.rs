@@ -13,7 +13,7 @@ use quorate_io::clock::Moment;
 
 use crate::limits::Limit;
 
-/// Half of what a follower of any release accepts, because it may still have those of a former exchange.
+/// Half of what a follower accepts, because it may still have those of a former exchange.
 pub(super) const MAX_MESSAGES: usize = 32;
 /// In measurements on one machine, more were not faster.
 const NEAR_MESSAGES: usize = 2;

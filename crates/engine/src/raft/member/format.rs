@@ -11,7 +11,6 @@ use crate::apply::{FormatRaise, Operation};
 use crate::raft::adapter::codec::Decoder;
 use crate::raft::member::methods;
 use crate::raft::node::NodeInner;
-use crate::transport::CallError;
 
 impl NodeInner {
     /// Implements [`Replica::require_format`](crate::replica::Replica::require_format).
@@ -41,8 +40,7 @@ impl NodeInner {
         peer.retry_now();
         match peer.call(methods::LATEST_FORMAT, b"", 2 * self.options.election_timeout).await {
             Ok(answer) if Decoder(answer.clone()).u32().is_ok_and(|it| it >= format) => Ok(()),
-            // The first release does not have this method.
-            Ok(_) | Err(CallError::Failed { .. }) => Err(ApiError::FormerRelease),
+            Ok(_) => Err(ApiError::FormerRelease),
             Err(_) => Err(ApiError::FormatUnconfirmed),
         }
     }

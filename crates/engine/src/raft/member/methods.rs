@@ -14,8 +14,7 @@ pub(crate) const TRANSFER_LEADER: u8 = 4;
 /// Starts to send a snapshot. The answer contains the revision of the last record that the follower
 /// already has.
 pub(crate) const SNAPSHOT_BEGIN: u8 = 5;
-/// Sends some of the snapshot's records with plain values, to a member of a former release.
-pub(crate) const SNAPSHOT_CHUNK: u8 = 6;
+// Releases before 0.4 have used the number 6.
 /// Sends a piece of the snapshot's last message. The answer to the last piece comes when the
 /// snapshot is installed.
 pub(crate) const SNAPSHOT_FINISH: u8 = 7;
@@ -41,11 +40,9 @@ pub(crate) const LOSS_CONFIRMED: &[u8] = &[1];
 pub(crate) const LAST_VOTED_TERM: u8 = 15;
 /// Asks for the latest data format that the member knows.
 pub(crate) const LATEST_FORMAT: u8 = 16;
-/// Announces the size of a snapshot before it begins. A former release answers with
-/// [`ERROR_MALFORMED`], and gets the snapshot all the same.
+/// Announces the size of a snapshot before it begins.
 pub(crate) const SNAPSHOT_SIZE: u8 = 17;
-/// The answer to [`SNAPSHOT_SIZE`] of a member that knows [`SNAPSHOT_STORED_CHUNK`]. That of a former
-/// release is empty, and a leader of a former release does not read it.
+/// The answer to [`SNAPSHOT_SIZE`]. A leader of 0.4 sends [`SNAPSHOT_STORED_CHUNK`] only if it gets this.
 pub(crate) const TAKES_STORED_CHUNKS: &[u8] = &[1];
 /// Sends some of the snapshot's records as they are stored, on the transport's ordered lane.
 pub(crate) const SNAPSHOT_STORED_CHUNK: u8 = 18;
@@ -56,8 +53,8 @@ pub(crate) const ERROR_MALFORMED: u16 = 1;
 pub(crate) const ERROR_STOPPED: u16 = 2;
 /// The error of a member that refuses a snapshot.
 pub(crate) const ERROR_SNAPSHOT_REFUSED: u16 = 3;
-/// The error of a member whose disk hangs. A caller of any release retries after a pause.
+/// The error of a member whose disk hangs. The caller retries after a pause.
 pub(crate) const ERROR_DISK_HANGS: u16 = 4;
-/// The error of a member that can continue with the same snapshot later, as after its restart. A caller
-/// of any release retries after a pause.
+/// The error of a member that can continue with the same snapshot later, as after its restart. The caller
+/// retries after a pause.
 pub(crate) const ERROR_SNAPSHOT_INTERRUPTED: u16 = 5;

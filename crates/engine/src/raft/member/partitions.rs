@@ -20,7 +20,7 @@ impl NodeInner {
     ///
     /// etcd's leader steps down instead (Raft thesis §6.2), which openraft does not offer. Its
     /// `quorum_loss_probe_interval` pauses as soon as acknowledgements are late, and so would depose
-    /// the leader whenever followers of a former release have slow disks. A ping waits for no disk.
+    /// a leader whose followers are only slow. A ping waits for no disk.
     pub(crate) async fn pause_heartbeats_without_quorum(self: Arc<Self>) {
         if platform::is_injected(InjectedBug::QuorumNotChecked) {
             return;

@@ -247,11 +247,8 @@ impl PeerService for NodeInner {
             methods::SNAPSHOT_BEGIN => {
                 self.check_received(self.snapshot_receiver.receive_begin(body).await).await
             }
-            methods::SNAPSHOT_CHUNK => {
-                self.check_received(self.snapshot_receiver.receive_chunk(body).await).await
-            }
             methods::SNAPSHOT_STORED_CHUNK => {
-                self.check_received(self.snapshot_receiver.receive_stored_chunk(body).await).await
+                self.check_received(self.snapshot_receiver.receive_chunk(body).await).await
             }
             methods::SNAPSHOT_FINISH => {
                 let finished = self.snapshot_receiver.receive_finish(body).await;

@@ -245,7 +245,6 @@ impl NodeInner {
         let index = index.unwrap_or(Err(ApiError::Timeout))?;
         let mut encoder = codec::Encoder::default();
         encoder.u64(index);
-        // Releases before 0.4 neither send nor read this byte.
         encoder.u8(self.commit_progress.is_overdue().into());
         Ok(encoder.0.freeze())
     }

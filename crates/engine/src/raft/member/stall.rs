@@ -8,8 +8,7 @@
 //! leader commit a few entries that change nothing. If that is quick, and the same wait still lasts,
 //! the cluster works without this disk. A leader then hands over, and a follower is *stalled*
 //! ([`RaftStatus::is_disk_stalled`](crate::replica::RaftStatus::is_disk_stalled)). So a member is
-//! stalled only after another one has shown that it can serve. The probes are ordinary proposals,
-//! which every release knows.
+//! stalled only after another one has shown that it can serve. The probes are ordinary proposals.
 //!
 //! A read that hangs is such a wait, too. The probes read nothing, so a leader refuses them while its
 //! own disk is in doubt. Otherwise all members would send their clients away if all reads hung.

@@ -8,7 +8,7 @@
 //! answer to a chunk therefore says only that it has arrived.
 //!
 //! The free space is checked when the leader announces the snapshot's size, and again before each
-//! batch, because a leader of a former release announces nothing.
+//! batch, because the size is an estimate, and other programs use the disk too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,9 @@ use quorate_io::clock::{Clock, Moment};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::apply::{OpenStateError, State};
-use crate::checkpoint::{Checkpoint, CheckpointDirectory, ImportedSnapshot, SnapshotImport};
+use crate::checkpoint::{
+    BlockEncoder, Checkpoint, CheckpointDirectory, ImportedSnapshot, SnapshotImport,
+};
 use crate::limits::Limit;
 use crate::mvcc::{RecordSource, Revision, StoreError};
 use crate::platform::threads;
@@ -26,7 +28,7 @@ use crate::raft::adapter::codec::Malformed;
 use crate::raft::adapter::state_machine;
 use crate::raft::adapter::types::LogId;
 use crate::raft::snapshot::outgoing::{
-    FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish, SnapshotSize,
+    FinishAssembler, SnapshotBegin, SnapshotFinish, SnapshotSize,
 };
 use crate::raft::snapshot::stored_chunk::StoredChunk;
 use crate::raft::snapshot::{outgoing, room};
@@ -104,14 +106,8 @@ struct Batch {
     id: Option<LogId>,
     /// All records up to this revision have arrived, in this batch or before it.
     received: Revision,
-    chunks: Vec<Chunk>,
+    chunks: Vec<StoredChunk>,
     bytes: usize,
-}
-
-#[derive(Debug)]
-enum Chunk {
-    Plain(SnapshotChunk),
-    Stored(StoredChunk),
 }
 
 #[derive(Debug)]
@@ -124,12 +120,9 @@ struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    fn write(&self, chunks: Vec<Chunk>) -> Result<(), ReceiveError> {
+    fn write(&self, chunks: Vec<StoredChunk>) -> Result<(), ReceiveError> {
         for chunk in chunks {
-            match chunk {
-                Chunk::Plain(chunk) => self.import.append(chunk.into_records()?)?,
-                Chunk::Stored(chunk) => self.import.append_block(&chunk.block()?)?,
-            }
+            self.import.append_block(&chunk.block()?)?;
         }
         Ok(self.import.flush()?)
     }
@@ -234,18 +227,8 @@ impl SnapshotReceiver {
     /// Adds a chunk to the batch. If that fills the batch, waits until the former one is written.
     pub(crate) async fn receive_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
         let size = bytes.len();
-        let chunk = SnapshotChunk::decode(bytes)?;
-        let mut batch = self.begin_message().await;
-        if batch.id != Some(chunk.id) {
-            return Err(ReceiveError::NotBegun(chunk.id));
-        }
-        self.add_chunk(&mut batch, Chunk::Plain(chunk), size).await
-    }
-
-    /// As [`SnapshotReceiver::receive_chunk`], for records as the leader has stored them.
-    pub(crate) async fn receive_stored_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
-        let size = bytes.len();
         let chunk = StoredChunk::decode(bytes)?;
+
         let mut batch = self.begin_message().await;
         if batch.id != Some(chunk.id) {
             return Err(ReceiveError::NotBegun(chunk.id));
@@ -253,20 +236,12 @@ impl SnapshotReceiver {
         if chunk.after > batch.received {
             return Err(ReceiveError::Gap(batch.received));
         }
-        batch.received = batch.received.max(chunk.last);
-        self.add_chunk(&mut batch, Chunk::Stored(chunk), size).await
-    }
 
-    async fn add_chunk(
-        &self,
-        batch: &mut Batch,
-        chunk: Chunk,
-        bytes: usize,
-    ) -> Result<Bytes, ReceiveError> {
+        batch.received = batch.received.max(chunk.last);
         batch.chunks.push(chunk);
-        batch.bytes += bytes;
+        batch.bytes += size;
         if Limit::SnapshotBatchBytes.is_reached_by(batch.bytes) {
-            self.start_writing(batch).await?;
+            self.start_writing(&mut batch).await?;
         }
         Ok(Bytes::new())
     }
@@ -372,7 +347,7 @@ pub(crate) fn open_and_check(
     quota: u64,
 ) -> Result<State, ReceiveError> {
     let state = State::open(records, metadata, quota)?;
-    let hashed = state.kv.scan(0).and_then(|it| Ok(finish.form.hash(&it)?));
+    let hashed = state.kv.scan(0).and_then(|scan| Ok(BlockEncoder::hash_all(&scan)?));
     let hashed = hashed.map_err(|it| ReceiveError::Different(it.to_string()))?;
     let applied =
         state.last_applied().map(|it| crate::raft::adapter::types::log_id(it.term, it.index));
@@ -396,18 +371,20 @@ async fn run_blocking<T: Send + 'static>(
 #[cfg(test)]
 #[cfg(not(feature = "simulation"))]
 mod tests {
-    use quorate_io::proto::mvccpb::KeyValue;
+    use quorate_testkit::chance::mix;
 
     use super::*;
-    use crate::mvcc::{Record, RecordForm, RecordHead};
+    use crate::mvcc::{RecordForm, RecordHead};
     use crate::raft::adapter::types::log_id;
     use crate::raft::snapshot::stored_chunk::StoredChunkEncoder;
 
-    fn chunk(id: LogId, main: i64, value_bytes: usize) -> Bytes {
-        let value = vec![0; value_bytes].into();
-        let kv = KeyValue { key: "k".into(), value, ..KeyValue::default() };
-        let record = Record { revision: Revision::first_of(main), kv, tombstone: false };
-        SnapshotChunk::encode(id, &[record])
+    /// A chunk with the one record of revision `main`, which follows that of revision `after`.
+    fn chunk(id: LogId, after: i64, main: i64, value: &[u8]) -> Vec<u8> {
+        let mut encoder = StoredChunkEncoder::new(id, Revision::first_of(after));
+        let revision = Revision::first_of(main);
+        let head = RecordHead { revision, key: b"k", ..RecordHead::default() };
+        let full = encoder.add(RecordForm::Plain(head.with_value(value)));
+        full.or_else(|| encoder.take()).unwrap().to_vec()
     }
 
     /// Returns the revision after which the leader continues.
@@ -455,14 +432,8 @@ mod tests {
     async fn no_stored_record_is_written_behind_a_lost_or_damaged_one() {
         let (dir, id) = (tempfile::tempdir().unwrap(), log_id(3, 9));
         let receiver = SnapshotReceiver::new(CheckpointDirectory::new(dir.path()), 0);
-        let stored = |after, main| {
-            let mut encoder = StoredChunkEncoder::new(id, Revision::first_of(after));
-            let revision = Revision::first_of(main);
-            let head = RecordHead { revision, key: b"k", ..RecordHead::default() };
-            encoder.add(RecordForm::Plain(head.with_value(b"value")));
-            encoder.take().unwrap().to_vec()
-        };
-        let send = async |chunk: Vec<u8>| receiver.receive_stored_chunk(chunk.into()).await;
+        let stored = |after, main| chunk(id, after, main, b"value");
+        let send = async |chunk: Vec<u8>| receiver.receive_chunk(chunk.into()).await;
         assert_eq!(begin(&receiver, id).await, 0);
         // A chunk of a former attempt may still arrive, so the same records can come twice.
         for chunk in [stored(0, 2), stored(2, 4), stored(0, 2)] {
@@ -486,32 +457,32 @@ mod tests {
     async fn the_leader_continues_after_the_last_chunk_before_a_lost_one() {
         let (dir, id, other) = (tempfile::tempdir().unwrap(), log_id(3, 9), log_id(4, 12));
         let receiver = SnapshotReceiver::new(CheckpointDirectory::new(dir.path().join("s")), 0);
-        let send = async |chunk| receiver.receive_chunk(chunk).await;
+        let send = async |chunk: Vec<u8>| receiver.receive_chunk(chunk.into()).await;
         assert_eq!(begin(&receiver, id).await, 0);
-        send(chunk(id, 2, 1)).await.unwrap();
+        send(chunk(id, 0, 2, b"v")).await.unwrap();
         assert_eq!(begin(&receiver, id).await, 2, "a batch that is not full is kept");
 
-        // This chunk has a valid checksum, so it fails only when its batch is written.
-        let valid = chunk(id, 4, 1);
-        let cut = &valid[4..valid.len() - 1];
-        send(chunk(id, 3, 1)).await.unwrap();
-        send([&crc32c::crc32c(cut).to_le_bytes(), cut].concat().into()).await.unwrap();
-        send(chunk(id, 5, Limit::SnapshotBatchBytes.get())).await.unwrap();
-        assert!(matches!(
-            send(chunk(id, 6, Limit::SnapshotBatchBytes.get())).await,
-            Err(ReceiveError::Malformed(_))
-        ));
-        assert!(matches!(send(chunk(id, 7, 1)).await, Err(ReceiveError::NotBegun(_))));
+        // This chunk has a valid header, so it fails only when its batch is written.
+        let mut cut = chunk(id, 3, 4, b"v");
+        cut.pop();
+        // Random bytes fill a batch although they are compressed.
+        let words = Limit::SnapshotBatchBytes.get() as u64 / 8;
+        let large: Vec<u8> = (0..words).flat_map(|word| mix(word).to_le_bytes()).collect();
+        send(chunk(id, 2, 3, b"v")).await.unwrap();
+        send(cut).await.unwrap();
+        send(chunk(id, 4, 5, &large)).await.unwrap();
+        assert!(matches!(send(chunk(id, 5, 6, &large)).await, Err(ReceiveError::Malformed(_))));
+        assert!(matches!(send(chunk(id, 6, 7, b"v")).await, Err(ReceiveError::NotBegun(_))));
         assert_eq!(begin(&receiver, id).await, 3);
 
-        send(chunk(id, 4, 1)).await.unwrap();
+        send(chunk(id, 3, 4, b"v")).await.unwrap();
         assert_eq!(begin(&receiver, other).await, 0);
-        assert!(matches!(send(chunk(id, 5, 1)).await, Err(ReceiveError::NotBegun(_))));
+        assert!(matches!(send(chunk(id, 4, 5, b"v")).await, Err(ReceiveError::NotBegun(_))));
         assert_eq!(begin(&receiver, other).await, 0, "it has no chunk of the former snapshot");
 
         // After a failed write, the leader's retries are refused before it sends any chunk.
         std::fs::remove_dir_all(dir.path()).unwrap();
-        send(chunk(other, 2, 1)).await.unwrap();
+        send(chunk(other, 0, 2, b"v")).await.unwrap();
         for _ in 0..2 {
             let answer = receiver.receive_begin(SnapshotBegin { id: other }.encode()).await;
             assert!(matches!(answer, Err(ReceiveError::Store(_))), "{answer:?}");

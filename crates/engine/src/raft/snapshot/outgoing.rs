@@ -12,30 +12,10 @@ use super::stored_chunk::StoredChunkEncoder;
 use crate::api_error::ApiError;
 use crate::checkpoint::BlockEncoder;
 use crate::limits::Limit;
-use crate::mvcc::{
-    KeyValueHash, KeyValueHasher, Record, RecordRef, Revision, StoreError, StoreScan,
-};
+use crate::mvcc::{KeyValueHash, Revision, StoreError, StoreScan};
 use crate::platform::threads;
 use crate::raft::adapter::codec::{Decoder, Encoder, Malformed};
 use crate::raft::adapter::types::{LogId, SnapshotMeta};
-
-/// How the records of a snapshot are sent and hashed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChunkForm {
-    /// With plain values, as former releases need them.
-    Plain,
-    /// As they are in the segments.
-    Stored,
-}
-
-impl ChunkForm {
-    pub(super) fn hash(self, scan: &StoreScan) -> Result<KeyValueHash, StoreError> {
-        match self {
-            ChunkForm::Plain => scan.hash(),
-            ChunkForm::Stored => BlockEncoder::hash_all(scan),
-        }
-    }
-}
 
 /// A snapshot that is being sent. While it exists, compaction does not delete the records that it
 /// needs, within the limit of every reader.
@@ -51,9 +31,8 @@ pub(crate) struct OutgoingSnapshot {
     /// About how much disk space the receiver needs for it.
     pub(crate) disk_bytes: u64,
     scan: StoreScan,
-    /// The hash of all records in each [`ChunkForm`]. It is computed once, either while all records
-    /// are sent or by a separate scan.
-    hashes: [OnceCell<Result<KeyValueHash, StoreError>>; 2],
+    /// The hash of all records. It is computed once, either while they are sent or by a separate scan.
+    hash: OnceCell<Result<KeyValueHash, StoreError>>,
 }
 
 impl OutgoingSnapshot {
@@ -70,7 +49,7 @@ impl OutgoingSnapshot {
             state_metadata,
             disk_bytes,
             scan,
-            hashes: Default::default(),
+            hash: OnceCell::new(),
         })
     }
 
@@ -85,17 +64,15 @@ impl OutgoingSnapshot {
     }
 
     /// The hash of all records, with which the receiver checks that it has them all.
-    pub(crate) async fn hash(
-        self: &Arc<Self>,
-        form: ChunkForm,
-    ) -> Result<KeyValueHash, StoreError> {
+    pub(crate) async fn hash(self: &Arc<Self>) -> Result<KeyValueHash, StoreError> {
         let compute = || async {
             let snapshot = Arc::clone(self);
             let ended =
                 || Err(StoreError::Io("the thread that hashes a snapshot has stopped".to_owned()));
-            threads::run_blocking(move || form.hash(&snapshot.scan)).await.unwrap_or_else(ended)
+            let hash = threads::run_blocking(move || BlockEncoder::hash_all(&snapshot.scan)).await;
+            hash.unwrap_or_else(ended)
         };
-        self.hashes[form as usize].get_or_init(compute).await.clone()
+        self.hash.get_or_init(compute).await.clone()
     }
 
     /// The records after `after`, in encoded chunks. A separate thread reads them, up to two chunks
@@ -103,23 +80,19 @@ impl OutgoingSnapshot {
     pub(crate) fn chunks(
         self: &Arc<Self>,
         after: Revision,
-        form: ChunkForm,
     ) -> mpsc::Receiver<Result<Bytes, StoreError>> {
         let snapshot = Arc::clone(self);
         threads::read_ahead(2, move |send| {
             let mut is_receiving = true;
             let mut send_chunk = |chunk: Option<Bytes>| {
-                is_receiving = is_receiving && chunk.is_none_or(|it| send(Ok(it)));
+                is_receiving = is_receiving && chunk.is_none_or(|chunk| send(Ok(chunk)));
                 if is_receiving { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
-            let read = match form {
-                ChunkForm::Plain => snapshot.read_plain_chunks(after, &mut send_chunk),
-                ChunkForm::Stored => snapshot.read_stored_chunks(after, &mut send_chunk),
-            };
-            match read {
+
+            match snapshot.read_chunks(after, &mut send_chunk) {
                 // All records were read, so the hash is known without another scan.
                 Ok(hash) if is_receiving && after == Revision::default() => {
-                    let _ = snapshot.hashes[form as usize].set(Ok(hash));
+                    let _ = snapshot.hash.set(Ok(hash));
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -130,27 +103,7 @@ impl OutgoingSnapshot {
     }
 
     /// Returns the hash of the records that it has read.
-    fn read_plain_chunks(
-        &self,
-        after: Revision,
-        send: &mut dyn FnMut(Option<Bytes>) -> ControlFlow<()>,
-    ) -> Result<KeyValueHash, StoreError> {
-        let mut chunk = ChunkEncoder::new(self.id);
-        let mut hasher = KeyValueHasher::new(self.scan.compacted());
-        self.scan.for_each_from(successor(after), &mut |record| {
-            hasher.add(&record);
-            chunk.add(&record);
-            let is_full = Limit::SnapshotChunkBytes.is_reached_by(chunk.encoder.0.len());
-            send(
-                is_full.then(|| std::mem::replace(&mut chunk, ChunkEncoder::new(self.id)).finish()),
-            )
-        })?;
-        let _ = send(chunk.has_records.then(|| chunk.finish()));
-        Ok(hasher.finish(self.scan.revision()))
-    }
-
-    /// Returns the hash of the records that it has read.
-    fn read_stored_chunks(
+    fn read_chunks(
         &self,
         after: Revision,
         send: &mut dyn FnMut(Option<Bytes>) -> ControlFlow<()>,
@@ -166,36 +119,6 @@ fn successor(at: Revision) -> Revision {
     Revision { sub: at.sub.saturating_add(1), ..at }
 }
 
-/// A chunk to which records are added.
-struct ChunkEncoder {
-    encoder: Encoder,
-    has_records: bool,
-}
-
-impl ChunkEncoder {
-    fn new(of: LogId) -> ChunkEncoder {
-        let mut encoder = Encoder(BytesMut::with_capacity(Limit::SnapshotChunkBytes.get() / 8 * 9));
-        encoder.0.extend_from_slice(&[0; 4]);
-        encode_log_id(&mut encoder, &of);
-        ChunkEncoder { encoder, has_records: false }
-    }
-
-    fn add(&mut self, record: &RecordRef<'_>) {
-        self.has_records = true;
-        encode_revision(&mut self.encoder, record.revision);
-        self.encoder.length(record.encoded_len());
-        record.encode_parts(|part| self.encoder.0.extend_from_slice(part));
-    }
-
-    /// Returns the finished chunk. It begins with a checksum, because the checksums of TCP do not
-    /// detect every error in gigabytes of data.
-    fn finish(mut self) -> Bytes {
-        let sum = crc32c::crc32c(&self.encoder.0[4..]);
-        self.encoder.0[..4].copy_from_slice(&sum.to_le_bytes());
-        self.encoder.0.freeze()
-    }
-}
-
 /// Announces a snapshot, so that the receiver can check that it has room.
 #[derive(Debug)]
 pub(crate) struct SnapshotSize {
@@ -209,14 +132,6 @@ pub(crate) struct SnapshotBegin {
     pub(crate) id: LogId,
 }
 
-/// A message with some of the snapshot's records. They stay encoded until they are written, because
-/// small records take several times as much memory once they are decoded.
-#[derive(Debug)]
-pub(crate) struct SnapshotChunk {
-    pub(crate) id: LogId,
-    encoded_records: Bytes,
-}
-
 /// The last message of a snapshot. It contains the metadata, and the hash of all records, with
 /// which the receiver checks them.
 #[derive(Clone, Debug)]
@@ -224,27 +139,25 @@ pub(crate) struct SnapshotFinish {
     pub(crate) vote: crate::raft::adapter::types::Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) state_metadata: Bytes,
-    /// The form in which the records were hashed.
-    pub(crate) form: ChunkForm,
     pub(crate) hash: u32,
     pub(crate) revision: i64,
 }
 
-pub(super) fn encode_log_id(encoder: &mut Encoder, it: &LogId) {
+pub(crate) fn encode_log_id(encoder: &mut Encoder, it: &LogId) {
     encoder.u64(*it.leader_id);
     encoder.u64(it.index);
 }
 
-pub(super) fn decode_log_id(decoder: &mut Decoder) -> Result<LogId, Malformed> {
+pub(crate) fn decode_log_id(decoder: &mut Decoder) -> Result<LogId, Malformed> {
     Ok(crate::raft::adapter::types::log_id(decoder.u64()?, decoder.u64()?))
 }
 
-pub(super) fn encode_revision(encoder: &mut Encoder, it: Revision) {
+pub(crate) fn encode_revision(encoder: &mut Encoder, it: Revision) {
     encoder.u64(it.main.cast_unsigned());
     encoder.u64(it.sub.cast_unsigned());
 }
 
-pub(super) fn decode_revision(decoder: &mut Decoder) -> Result<Revision, Malformed> {
+pub(crate) fn decode_revision(decoder: &mut Decoder) -> Result<Revision, Malformed> {
     Ok(Revision { main: decoder.u64()?.cast_signed(), sub: decoder.u64()?.cast_signed() })
 }
 
@@ -294,38 +207,6 @@ impl SnapshotBegin {
     }
 }
 
-impl SnapshotChunk {
-    #[cfg(any(feature = "fuzzing", all(test, not(feature = "simulation"))))]
-    pub(crate) fn encode(id: LogId, records: &[Record]) -> Bytes {
-        let mut chunk = ChunkEncoder::new(id);
-        for record in records {
-            chunk.add(&record.borrowed());
-        }
-        chunk.finish()
-    }
-
-    pub(crate) fn decode(bytes: Bytes) -> Result<SnapshotChunk, Malformed> {
-        let mut decoder = Decoder(bytes);
-        if decoder.u32()? != crc32c::crc32c(&decoder.0) {
-            return Err(Malformed("a chunk's checksum is wrong".to_owned()));
-        }
-        let id = decode_log_id(&mut decoder)?;
-        // The records are copied, because they would keep the larger buffer of their frame in memory.
-        Ok(SnapshotChunk { id, encoded_records: Bytes::copy_from_slice(&decoder.0) })
-    }
-
-    pub(crate) fn into_records(self) -> Result<Vec<Record>, Malformed> {
-        let (mut decoder, mut records) = (Decoder(self.encoded_records), Vec::new());
-        while !decoder.0.is_empty() {
-            let at = decode_revision(&mut decoder)?;
-            let bytes = decoder.bytes()?;
-            let record = Record::decode(at, &bytes).map_err(|it| Malformed(it.to_string()))?;
-            records.push(record);
-        }
-        Ok(records)
-    }
-}
-
 /// The encoding of [`SnapshotFinish`]. It is sent in pieces, because it contains all leases, and
 /// can therefore be long.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -340,6 +221,7 @@ struct EncodedFinish {
     hash: u32,
     #[prost(int64, tag = "5")]
     revision: i64,
+    /// Always true. Without it, a follower of 0.4 would hash the plain values.
     #[prost(bool, tag = "6")]
     is_hash_of_stored: bool,
 }
@@ -356,7 +238,7 @@ impl SnapshotFinish {
             state_metadata: self.state_metadata.clone(),
             hash: self.hash,
             revision: self.revision,
-            is_hash_of_stored: self.form == ChunkForm::Stored,
+            is_hash_of_stored: true,
         }
         .encode_to_vec();
         let sum = crc32c::crc32c(&whole);
@@ -412,13 +294,12 @@ impl FinishAssembler {
             return Err(Malformed("the end of a snapshot has a wrong checksum".to_owned()));
         }
         let malformed = |it: &dyn std::fmt::Display| Malformed(it.to_string());
-        let EncodedFinish { vote, meta, state_metadata, hash, revision, is_hash_of_stored } =
+        let EncodedFinish { vote, meta, state_metadata, hash, revision, .. } =
             EncodedFinish::decode(whole).map_err(|it| malformed(&it))?;
         let finish = SnapshotFinish {
             vote: crate::raft::adapter::codec::decode_vote(vote)?,
             meta: serde_json::from_slice(&meta).map_err(|it| malformed(&it))?,
             state_metadata,
-            form: if is_hash_of_stored { ChunkForm::Stored } else { ChunkForm::Plain },
             hash,
             revision,
         };
