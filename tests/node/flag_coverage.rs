@@ -35,7 +35,7 @@ const TUNING: &str = "
 /// Settings whose feature fails with an error when it is first used.
 const FAILING_VISIBLY: &str = "cors enable-pprof enable-v2 max-learners socket-reuse-port";
 
-/// These are not refused, because earlier releases accepted them. The warning names the risk.
+/// These are not refused, because 0.4 and etcd accept them. The warning names the risk.
 const FORMERLY_ACCEPTED: &str = "enable-lease-checkpoint enable-lease-checkpoint-persist";
 
 /// Settings for the details of a feature that is refused.

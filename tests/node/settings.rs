@@ -123,7 +123,7 @@ fn settings_that_change_little_start_a_node_with_a_word_on_what_they_do_not_do()
 }
 
 #[test]
-fn a_url_that_etcd_refuses_ends_a_first_start_and_is_a_warning_where_data_is() {
+fn a_url_that_etcd_refuses_ends_a_start_with_or_without_data() {
     let listen = "--listen-client-urls=http://127.0.0.1:1";
     for (flags, texts) in [
         (&[listen][..], ["advertise-client-urls is required", "urls=http://127.0.0.1:1"]),
@@ -136,16 +136,15 @@ fn a_url_that_etcd_refuses_ends_a_first_start_and_is_a_warning_where_data_is() {
         let said = refused(flags);
         assert!(texts.iter().all(|text| said.contains(text)), "{texts:?} in {said}");
     }
-    // A node that was founded so by an earlier release goes on.
+
     let cluster = Cluster::of(Engine::Embedded, 1);
     let node = &cluster.nodes[0];
     node.run(cluster.start(node));
     node.serves();
     node.stop();
     node.run(cluster.start(node).set("ETCD_ADVERTISE_CLIENT_URLS", ""));
-    node.serves();
-    let warning = "warning: listen-client-urls: advertise-client-urls is required";
-    assert!(node.said().contains(warning), "{}", node.said());
+    assert!(!node.wait().success());
+    assert!(node.said().contains("advertise-client-urls is required"), "{}", node.said());
 }
 
 #[test]

@@ -25,24 +25,11 @@ const LISTEN_BACKLOG: u32 = 1024;
 ///
 /// The errors of `bind(2)`.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    bind_beside(address, &[])
-}
-
-/// As [`bind`], for one of several addresses that are opened together. If the same port is also
-/// opened on an address of the other family, a wildcard leaves that family alone. etcd refuses such
-/// a list, but it was the way to serve both families with Quorate 0.2.
-///
-/// # Errors
-///
-/// The errors of `bind(2)`.
-pub fn bind_beside(address: SocketAddr, others: &[SocketAddr]) -> io::Result<TcpSocket> {
-    let is_rival =
-        |it: &SocketAddr| it.port() == address.port() && it.is_ipv4() != address.is_ipv4();
-    let is_for_both = address.ip().is_unspecified() && !others.iter().any(is_rival);
-    let (socket, address) = match is_for_both.then(|| ipv6_socket(false)) {
+    let is_for_both = address.ip().is_unspecified();
+    let (socket, address) = match is_for_both.then(ipv6_socket) {
         Some(Ok(socket)) => (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()))),
         _ if address.is_ipv4() => (TcpSocket::new_v4()?, address),
-        _ => (ipv6_socket(address.ip().is_unspecified())?, address),
+        _ => (ipv6_socket()?, address),
     };
     // Connections of a former process may still be closing, and would make the bind fail.
     socket.set_reuseaddr(true)?;
@@ -50,9 +37,9 @@ pub fn bind_beside(address: SocketAddr, others: &[SocketAddr]) -> io::Result<Tcp
     Ok(socket)
 }
 
-fn ipv6_socket(refuses_ipv4: bool) -> io::Result<TcpSocket> {
+fn ipv6_socket() -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v6()?;
-    sockopt::set_ipv6_v6only(&socket, refuses_ipv4)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
     Ok(socket)
 }
 
@@ -237,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wildcard_serves_both_families_unless_the_other_has_an_address_of_its_own() {
+    async fn a_wildcard_serves_both_families() {
         let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
         let answers = |ip: &str, port| std::net::TcpStream::connect((ip, port)).is_ok();
         for wildcard in ["0.0.0.0:0", "[::]:0"].into_iter().take(1 + usize::from(has_ipv6)) {
@@ -245,12 +232,6 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             assert_eq!([answers("127.0.0.1", port), answers("::1", port)], [true, has_ipv6]);
             assert!(check_free(([127, 0, 0, 1], port).into()).is_err());
-        }
-        if has_ipv6 {
-            let port = open("0.0.0.0:0".parse().unwrap()).unwrap().local_addr().unwrap().port();
-            let both = [SocketAddr::from(([0; 4], port)), (Ipv6Addr::LOCALHOST, port).into()];
-            let _listeners = listen(both.map(|it| bind_beside(it, &both).unwrap()).into()).unwrap();
-            assert!(answers("127.0.0.1", port) && answers("::1", port));
         }
     }
 }

@@ -20,9 +20,7 @@ use crate::refusal::StartRefusal;
 ///
 /// What is wrong with the URL, in one line.
 pub fn socket_address(url: &str) -> Result<SocketAddr, String> {
-    // Earlier releases accepted a slash at the end of the URL, so nodes with such a setting still
-    // have to start.
-    let checked = checked_url(url.trim_end_matches('/'), 2379)?;
+    let checked = checked_url(url, 2379)?;
     let rest = checked.strip_prefix("http://").or_else(|| checked.strip_prefix("https://"));
     let rest = rest.ok_or_else(|| {
         format!(
@@ -94,13 +92,13 @@ pub fn resolve_address(authority: &str) -> Result<SocketAddr, String> {
 /// Binds a socket to the address of each URL. Connections are refused until `sockets::listen` is
 /// called for the socket.
 pub(super) fn bind_sockets(urls: &[String]) -> Result<Vec<TcpSocket>, StartRefusal> {
-    let addresses: Result<Vec<_>, _> = urls.iter().map(|url| socket_address(url)).collect();
-    let addresses =
-        addresses.map_err(|detail| StartRefusal { kind: ExitKind::BadConfig, detail })?;
-    let bind = |it: &SocketAddr| {
-        sockets::bind_beside(*it, &addresses).map_err(|error| port_refusal(*it, &error))
-    };
-    addresses.iter().map(bind).collect()
+    let mut bound = Vec::new();
+    for url in urls {
+        let address = socket_address(url)
+            .map_err(|detail| StartRefusal { kind: ExitKind::BadConfig, detail })?;
+        bound.push(sockets::bind(address).map_err(|error| port_refusal(address, &error))?);
+    }
+    Ok(bound)
 }
 
 /// The refusal of a node that cannot listen on a port, with the process that has it.
@@ -175,9 +173,7 @@ mod tests {
     #[test]
     fn urls_become_addresses_or_an_error_in_one_line() {
         assert_eq!(socket_address("http://127.0.0.1:2380").unwrap().port(), 2380);
-        assert!(
-            socket_address(" HTTPS://127.0.0.1:1/").is_ok() && is_https(" HTTPS://127.0.0.1:1/")
-        );
+        assert!(socket_address(" HTTPS://127.0.0.1:1").is_ok() && is_https(" HTTPS://127.0.0.1:1"));
         assert!(socket_address("unixs://a:1").unwrap_err().contains("Unix sockets"));
         assert!(socket_address("http://127.0.0.1").is_err());
     }

@@ -11,7 +11,6 @@ mod validate;
 use std::path::Path;
 
 use quorate_cluster::render::{NodeConfig, RenderError, env_name, env_settings, flag_settings};
-use quorate_home::data;
 
 use self::config_file::ConfigFile;
 pub use self::discovery::Discovery;
@@ -53,8 +52,7 @@ pub enum SettingsError {
         /// Why the setting is refused, or what to do instead.
         why: &'static str,
     },
-    /// etcd would not start with this setting, and the node has no data yet. If it has data, this
-    /// is only a warning, because earlier releases of Quorate accepted the setting.
+    /// etcd would not start with this setting.
     #[error("{location}{setting}: {what}")]
     RefusedByEtcd {
         /// The file and line of the setting, with a colon; empty for flags and variables.
@@ -79,8 +77,7 @@ pub enum SettingsError {
 ///
 /// # Errors
 ///
-/// The first setting that is unknown or has an invalid value. A setting that etcd would refuse, but
-/// earlier releases of Quorate accepted, is only an error if the data directory has no data.
+/// The first setting that is unknown, has an invalid value, or would be refused by etcd.
 pub fn read_settings(
     flags: &[String],
     environment: impl IntoIterator<Item = (String, String)>,
@@ -153,23 +150,12 @@ pub fn read_settings(
     });
     faults.extend(validate::normalise_urls(&mut config));
     faults.extend(validate::check_advertised_client_urls(&config, file.is_some()));
+    if let Some(fault) = faults.into_iter().next() {
+        return Err(refused_by_etcd_error(location, fault));
+    }
+
     warnings.extend(validate::peer_url_warning(&config));
     let config = config.with_engine_defaults();
-    // A log that cannot be read counts as data. Whether the node may start from it is decided
-    // later, when the node holds its lock.
-    let has_data = || !matches!(data::read_ids(Path::new(&config.data_dir)), Ok(None));
-    if !faults.is_empty() {
-        if !has_data() {
-            return Err(refused_by_etcd_error(location, faults.remove(0)));
-        }
-        let warning = |fault| {
-            format!(
-                "{}; a node without data would be refused",
-                refused_by_etcd_error(location, fault)
-            )
-        };
-        warnings.extend(faults.into_iter().map(warning));
-    }
     Ok(Settings { config, discovery, forces_new_cluster, warnings })
 }
 
