@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_client::{Client, Refusal};
-use quorate_engine::usage::DEFAULT_SEPARATORS;
 use quorate_io::clock::Clock;
 use quorate_io::proto::quoratepb::{ClientUsage, KeyUsageRequest};
 
@@ -77,7 +76,7 @@ impl EngineSource {
                 }
                 (None, Some(_), _) => "it has only just answered again",
                 (_, None, Err(why)) => why,
-                (_, None, Ok(_)) => "it runs an upstream etcd or an earlier release",
+                (_, None, Ok(_)) => "it runs an upstream etcd",
             };
             report.warnings.push(format!("the clients of {} are not counted: {why}", member.name));
         }
@@ -133,19 +132,11 @@ impl EngineSource {
             self.chosen = status.leader.map(|_| position);
             self.mark = Some(Mark { revision: sums.revision, at: asked_at });
             let is_compacted = mark.is_some_and(|it| sums.compacted > it.revision);
-            let ignores_separators = sums.separators.is_empty() && separators != DEFAULT_SEPARATORS;
             let interval = mark.map(|it| asked_at.since(it.at));
             let mut report = Report::new(Source::Member, prefix, sums, interval);
             report.add_status(&members.all[position].name, &status);
             if is_compacted {
                 report.warnings.push("writes that were compacted meanwhile are not counted".into());
-            }
-            if ignores_separators {
-                report.warnings.push(format!(
-                    "{} runs a release that groups keys only by /; upgrade it, or save a snapshot and \
-                     read that with --snapshot",
-                    members.all[position].name
-                ));
             }
             members.record(position, Ok(status));
             return Ok(report);

@@ -3,7 +3,7 @@
 //! | Source | Sizes | Writes | Clients |
 //! |---|---|---|---|
 //! | Quorate's engine (`engine.rs`) | One member sums its index | The same sum | The counters of all members |
-//! | etcd and earlier releases (`etcd.rs`) | One snapshot | A watch | Unknown |
+//! | An upstream etcd (`etcd.rs`) | One snapshot | A watch | Unknown |
 //! | A file (`file.rs`) | Its records | Its history | Unknown |
 //!
 //! All three use the sums of `quorate_engine::usage`, and give a [`Report`].

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::Status;
-use quorate_engine::usage::DEFAULT_SEPARATORS;
 use quorate_io::proto::quoratepb::{Amounts, KeyUsage, UsageRow};
 use serde::Serialize;
 
@@ -106,11 +105,7 @@ impl Report {
             source,
             member: None,
             prefix: escape(prefix),
-            separators: escape(if sums.separators.is_empty() {
-                DEFAULT_SEPARATORS
-            } else {
-                &sums.separators
-            }),
+            separators: escape(&sums.separators),
             revision: sums.revision,
             bytes_in_use: None,
             file_bytes: None,

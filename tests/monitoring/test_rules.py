@@ -33,6 +33,7 @@ HEALTHY = {
     DEADLINE % "full": DAY,
     DEADLINE % "drill": DAY,
     "certificate_expiry_timestamp_seconds": 22 * DAY,
+    "certificate_renewal_timestamp_seconds": DAY,
     "certificate_problem": 0,
     "standby_lag_seconds": 59,
     "standby_problem": 0,
@@ -59,7 +60,6 @@ def voters(healthy, desired):
 
 
 def for_three_days(renew_by):
-    """The other stories lack the time of the renewal, as a reconciler of an earlier release does."""
     return {"certificate_renewal_timestamp_seconds": renew_by, "certificate_expiry_timestamp_seconds": renew_by + DAY * 3 // 4}
 
 
@@ -69,7 +69,7 @@ FOUR_DROPS = {"cluster_healthy_voters": "3x30" + " 2x7 3" * 4 + " 3x20"}
 WAITING = {"operation_start_seconds": 1}
 HANGING = {"last_turn_timestamp_seconds": 1}
 NO_QUORUM = voters(0, 3) | {"cluster_has_quorum": 0} | blocked("QuorumLost") | WAITING
-EXPIRING = {"certificate_expiry_timestamp_seconds": 20 * DAY, "certificate_problem": 1}
+EXPIRING = {"certificate_expiry_timestamp_seconds": 20 * DAY, "certificate_renewal_timestamp_seconds": -DAY, "certificate_problem": 1}
 FOUR_CHANGES = {"cluster_leader_changes_total": "0x60 1 2 3 4x20"}
 
 # All reconcilers report these alike.

@@ -232,13 +232,9 @@ groups:
       description: *first-command
       runbook: docs/runbooks.md#quoratebackupfailing
 
-  # Earlier releases report only the expiry.
   - record: quorate:certificate_renewal_in
     expr: |
-      (
-        quorate_certificate_renewal_timestamp_seconds
-        or (quorate_certificate_expiry_timestamp_seconds > 0) - 21 * 86400
-      ) - time()
+      quorate_certificate_renewal_timestamp_seconds - time()
 
   # Each host has certificates of its own, so the worst report counts.
   - alert: QuorateCertificateExpires

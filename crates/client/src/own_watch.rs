@@ -53,7 +53,7 @@ impl Drop for WatchMark {
 pub struct OpenStreams {
     /// All watch and keep-alive streams.
     pub all: u64,
-    /// The watch streams of Quorate's backup jobs and standbys among them. Those of 0.2 have no mark.
+    /// The watch streams of Quorate's backup jobs and standbys among them.
     pub own: u64,
 }
 

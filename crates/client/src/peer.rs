@@ -99,7 +99,7 @@ impl PeerClient {
     ///
     /// # Errors
     ///
-    /// As [`PeerClient::members`]. An upstream etcd and earlier releases do not have this page.
+    /// As [`PeerClient::members`]. An upstream etcd does not have this page.
     pub async fn confirmed_members(
         &self,
         peer_url: &str,

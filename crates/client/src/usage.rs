@@ -13,7 +13,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`super::Refusal::Unsupported`] from etcd and from earlier releases, or any other [`ClientError`].
+    /// [`super::Refusal::Unsupported`] from an upstream etcd, or any other [`ClientError`].
     pub async fn key_usage(
         &self,
         endpoint: &str,

@@ -50,7 +50,7 @@ impl Fault {
         Fault { cause: cause.into(), fix: None, fixed_by: None }
     }
 
-    /// The fault behind the sentence `problem` of a status. An earlier release writes only that.
+    /// The fault behind the sentence `problem` of a status. A status that was stored before 0.3 has only that.
     pub(crate) fn behind(problem: Option<&String>, typed: Option<&Fault>) -> Option<Fault> {
         problem.map(|it| typed.cloned().unwrap_or_else(|| Fault::without_fix(it)))
     }

@@ -112,7 +112,7 @@ impl MoveStatus {
         self.faults().iter().any(|it| it.cause.starts_with(Self::NO_SOURCE))
     }
 
-    /// What needs a person. A member of an earlier release reports only a sentence.
+    /// What needs a person. A status that was stored before 0.3, or that cannot be read, has only a sentence.
     pub fn faults(&self) -> Vec<Fault> {
         match &self.problem {
             Some(problem) if self.faults.is_empty() => vec![Fault::without_fix(problem)],

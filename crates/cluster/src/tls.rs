@@ -294,7 +294,7 @@ impl TlsStatus {
     /// The phase while the issuer provides nothing usable.
     pub const BLOCKED: &str = "Blocked";
 
-    /// What is wrong. A reconciler of an earlier release has written only a sentence.
+    /// What is wrong. A status that was stored before 0.3 has only a sentence.
     pub fn faults(&self) -> Vec<TlsFault> {
         let Some(problem) = self.problem.as_ref().filter(|_| self.faults.is_empty()) else {
             return self.faults.clone();

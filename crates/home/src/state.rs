@@ -30,12 +30,12 @@ pub struct NodeState {
     #[serde(default)]
     pub complaint: Option<Exit>,
     /// How the node ended; `None` while it runs.
-    #[serde(default, with = "quorate_cluster::compatible_exit")]
+    #[serde(default, deserialize_with = "quorate_cluster::deserialize_exit")]
     pub exit: Option<Exit>,
     /// Which certificates the running node has loaded; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsReport>,
-    /// What the running node has found in the data of its upstream etcd. Nodes before 0.3 do not look.
+    /// What the running node has found in the data of its upstream etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdFindings>,
 }

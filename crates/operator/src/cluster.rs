@@ -32,9 +32,8 @@ pub(crate) struct Cluster {
     pub(crate) object: ClusterObject,
     /// How that spec was chosen.
     pub(crate) spec_choice: SpecChoice,
-    /// When the status was last written, if the CRD of an earlier release has dropped its details.
-    /// `object` then keeps them, or every check would find a status to write, and no problem would get
-    /// an Event.
+    /// When the status was last written, if the CRD of 0.4 has dropped its details. `object` then keeps
+    /// them, or every check would find a status to write.
     pruned_at: Option<Timestamp>,
     /// Set while a change is rolled back.
     pub(crate) fallback: Option<Box<Fallback>>,
@@ -231,27 +230,10 @@ fn is_pruned_form(stored: Option<&ClusterStatus>, whole: &ClusterStatus) -> bool
     stored.is_some_and(|it| it != whole && without_details(it) == without_details(whole))
 }
 
-/// A status without the fields that the CRD of an earlier release lacks. They only report. A field on
+/// A status without the fields that the CRD of 0.4 lacks. They only report. A field on
 /// which a step rests must not be added here, because it would count as recorded although it is not.
 fn without_details(status: &ClusterStatus) -> ClusterStatus {
-    let mut status =
-        ClusterStatus { problems: Vec::new(), store: None, restore: None, ..status.clone() };
-    for member in &mut status.members {
-        (member.machine, member.down_since) = (None, None);
-    }
-    if let Some(tls) = &mut status.tls {
-        (tls.faults, tls.renew_by) = Default::default();
-    }
-    if let Some(auth) = &mut status.auth {
-        auth.fault = None;
-    }
-    if let Some(backup) = &mut status.backup {
-        backup.fault = None;
-    }
-    if let Some(it) = &mut status.standby {
-        (it.faults, it.lacks_source, it.source_requires_certificates) = Default::default();
-    }
-    status
+    ClusterStatus { restore: None, ..status.clone() }
 }
 
 #[cfg(test)]
@@ -259,14 +241,16 @@ mod tests {
     use super::*;
     use crate::paper::{NOW, Paper};
 
-    /// A cluster that has just written a status with a problem, that status, and the resource as an
-    /// earlier CRD has stored it.
+    /// A cluster that has just written a status with a restore, that status, and the resource as the
+    /// CRD of 0.4 has stored it.
     fn after_pruned_write() -> (Cluster, ClusterStatus, ClusterObject) {
         let mut paper = Paper::new(3);
-        paper.refuse_resize(1, "2Ti", "exceeded quota");
         paper.report();
-        let (sent, mut cluster) = (paper.cluster.status().clone(), paper.cluster);
-        assert!(!sent.problems.is_empty());
+        let mut cluster = paper.cluster;
+        let restore = json!({"source": "keys.db", "revision": 7, "firstRevision": 8, "bytes": 9});
+        let restore = serde_json::from_value(restore).unwrap();
+        let sent = ClusterStatus { restore: Some(restore), ..cluster.status().clone() };
+
         let status = Some(without_details(&sent));
         let stored = ClusterObject { status, ..cluster.object.clone() };
         assert!(cluster.set_written_object(stored.clone(), sent.clone(), NOW));

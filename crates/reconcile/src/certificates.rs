@@ -124,7 +124,7 @@ impl Certificates {
     }
 
     /// Refuses a restart while the certificates are unusable, here or `elsewhere` (safety 14). A
-    /// running member may have older connections, or the rules of an earlier release.
+    /// running member may still have connections from the time when they were usable.
     pub fn refuse_restart(
         &self,
         wanted: &Wanted,

@@ -43,7 +43,7 @@ pub struct ObservationHistory {
     /// When the present process of each node last answered as a voter with a leader.
     served_at: BTreeMap<NodeName, Timestamp>,
     outage: Option<Outage>,
-    pub(crate) stalls: StallHistory,
+    stalls: StallHistory,
     pub(crate) canaries: CanaryHistory,
     /// The fragmentation of the stores, and the recent upkeep.
     pub upkeep: UpkeepHistory,

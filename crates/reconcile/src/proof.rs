@@ -32,7 +32,6 @@ pub(crate) struct Proof {
 
 /// A member that has passed so far.
 struct Candidate<'a> {
-    node: &'a NodeName,
     member: MemberId,
     url: &'a str,
     /// The fsyncs of its log before the first entry, if it tells them.
@@ -49,7 +48,7 @@ impl Proof {
         if asked.is_empty() {
             return Proof::default();
         }
-        let Members { client, client_urls, history, .. } = members;
+        let Members { client, client_urls, .. } = members;
         let serves = |node: &NodeName| {
             let health = seen.nodes.get(node).map(|it| it.health);
             matches!(health, Some(Health::Answers { role: Role::Voter, has_leader: true, .. }))
@@ -60,7 +59,7 @@ impl Proof {
             let url = client_urls.get(node);
             async move {
                 let syncs = client.log_sync_count(url?).await.ok()?;
-                Some(Candidate { node, member, url: url?, syncs })
+                Some(Candidate { member, url: url?, syncs })
             }
         });
         let mut candidates: Vec<_> = join_all(candidates).await.into_iter().flatten().collect();
@@ -86,14 +85,8 @@ impl Proof {
         let synced =
             join_all(candidates.iter().map(|it| eventually(patience, || it.has_synced(client))))
                 .await;
-        let mut proven = Vec::new();
-        for (it, has_synced) in candidates.iter().zip(synced) {
-            match it.syncs {
-                Some(syncs) if !has_synced => history.stalls.record_unsynced(it.node, syncs),
-                _ => proven.push(it.member),
-            }
-        }
-        Proof::of(proven)
+        let proven = candidates.iter().zip(synced).filter(|(_, has_synced)| *has_synced);
+        Proof::of(proven.map(|(candidate, _)| candidate.member))
     }
 
     fn of(proven: impl IntoIterator<Item = MemberId>) -> Proof {

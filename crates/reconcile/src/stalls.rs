@@ -4,15 +4,13 @@
 //! |---|---|
 //! | It applies nothing while another member is ahead | An upstream etcd, and any engine whose applying hangs |
 //! | Its status says that its disk has stalled | The embedded engine |
-//! | It has completed no fsync since a proof | The embedded engine before 0.3 |
 //!
 //! A member is compared with the others and not with a deadline, so disks that are slow together
 //! are no stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
-use quorate_client::{Client, Status, TimeLimit};
+use quorate_client::Status;
 use quorate_cluster::{Health, MemberId, NodeName, Observed, Role, Timestamp};
 
 /// How long a member may apply nothing although another one is ahead.
@@ -33,8 +31,6 @@ struct Progress {
     behind_since: Option<Timestamp>,
     /// Whether it was away or far behind, and has applied nothing since.
     may_need_snapshot: bool,
-    /// The number of fsyncs beyond which its log did not get in a proof.
-    stuck_at_syncs: Option<u64>,
 }
 
 impl StallHistory {
@@ -59,7 +55,6 @@ impl StallHistory {
             applied_index,
             behind_since: None,
             may_need_snapshot: true,
-            stuck_at_syncs: None,
         });
         let has_applied = progress.applied_index != applied_index;
         if has_applied || progress.behind_since.is_none() {
@@ -69,7 +64,7 @@ impl StallHistory {
                 lag > MAX_LAG_ENTRIES || lag > 0 && !has_applied && progress.may_need_snapshot;
         }
         self.0.insert(node.clone(), progress);
-        if status.is_disk_stalled() || progress.stuck_at_syncs.is_some() {
+        if status.is_disk_stalled() {
             return Some(Health::Stalled { member, may_need_snapshot: false });
         }
         let Progress { may_need_snapshot, behind_since, .. } = progress;
@@ -82,31 +77,6 @@ impl StallHistory {
     /// Forgets a node whose engine does not run, or is paused on purpose.
     pub(crate) fn forget(&mut self, node: &NodeName) {
         self.0.remove(node);
-    }
-
-    /// Records that a node has applied the entries of a proof, while its fsyncs stayed at this number.
-    pub(crate) fn record_unsynced(&mut self, node: &NodeName, syncs: u64) {
-        if let Some(progress) = self.0.get_mut(node) {
-            progress.stuck_at_syncs = Some(syncs);
-        }
-    }
-
-    /// Ends the stalls of the nodes that have completed an fsync since they failed a proof.
-    pub(crate) async fn recheck_unsynced(
-        &mut self,
-        client: &Client,
-        urls: &BTreeMap<NodeName, String>,
-    ) {
-        let client = &client.sharing_connections(TimeLimit::Answer);
-        let checks = self.0.iter_mut().filter_map(|(node, progress)| {
-            let (url, before) = (urls.get(node)?, progress.stuck_at_syncs?);
-            Some(async move {
-                if client.log_sync_count(url).await.is_ok_and(|it| it != Some(before)) {
-                    progress.stuck_at_syncs = None;
-                }
-            })
-        });
-        join_all(checks).await;
     }
 }
 

@@ -9,7 +9,7 @@ pub struct Report {
     pub cluster: String,
     pub verdict: String,
     pub sentence: String,
-    /// Former releases have none.
+    /// Releases before 0.3 have none.
     #[serde(default)]
     pub problems: Vec<Problem>,
     #[serde(default)]

@@ -34,7 +34,7 @@ fn build_up(
     shorten: fn(&Path) -> PathBuf,
     home_option: Option<PathBuf>,
 ) -> String {
-    // Earlier releases did not record how `up` was called. `folder` is then `None`, and the options
+    // A home of an earlier release does not say how `up` was called. `folder` is then `None`, and the options
     // are derived from the home.
     let last_invocation = last_invocation.filter(|it| it.folder.is_some());
     let cluster_file = match last_invocation.map(|it| it.file.as_ref()) {

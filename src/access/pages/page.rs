@@ -58,7 +58,7 @@ impl ClusterPage {
     }
 }
 
-/// A problem, with the keys under which former releases have served its parts.
+/// A problem, as the page shows it.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Attention {
@@ -66,20 +66,11 @@ pub(super) struct Attention {
     problem: ProblemView,
     /// Whether clients fail because of it.
     is_critical: bool,
-    text: String,
-    commands: Vec<String>,
-    manual: String,
 }
 
 impl From<ProblemView> for Attention {
     fn from(problem: ProblemView) -> Attention {
-        Attention {
-            is_critical: problem.severity == Severity::Critical,
-            text: problem.to_string(),
-            commands: problem.remedies.iter().filter_map(|it| it.command.clone()).collect(),
-            manual: problem.runbook.clone(),
-            problem,
-        }
+        Attention { is_critical: problem.severity == Severity::Critical, problem }
     }
 }
 

@@ -69,7 +69,7 @@ impl Target {
         match answer.map_err(|it| anyhow!("{it}; {UNKNOWN}"))? {
             Err(error) if error.refusal() == Some(quorate_client::Refusal::Unsupported) => {
                 refuse!(
-                    "{} runs an upstream etcd or an earlier release; upgrade it, or use `quorate snapshot save`. An etcd on hosts is given back with `quorate release`",
+                    "{} runs an upstream etcd; use `quorate snapshot save`. An etcd on hosts is given back with `quorate release`",
                     self.name
                 )
             }

@@ -40,7 +40,6 @@ impl HostAgent {
             .filter(|(_, it)| founding.is_some_and(|id| it.resumes_founding(id)));
         let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
         let permitted = permitted.filter(|it| survey.is_own(it) && survey.leading_term().is_none());
-        let leader = survey.leader().and_then(|it| survey.node_at(survey.place_of(it)?).ok());
         let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
         let addresses = || survey.places.values().map(|it| it.address.clone()).collect();
         let situation = AgentSituation {
@@ -53,7 +52,6 @@ impl HostAgent {
                 .iter()
                 .find(|it| Some(it.1) == permitted)
                 .map(|it| it.0.clone()),
-            lacks_canaries: leader.is_some_and(|it| it.program.is_none()),
             ..observation.situation(&spec.wanted)
         };
         situation.next_step(&spec.wanted, &observation.observed)

@@ -509,7 +509,7 @@ impl HostAgent {
             clock_ms: None,
             unattended_leader: self.leader_watch.unattended_leader(now),
             problems,
-            other_problems: Some(other_problems),
+            other_problems,
             tls_faults: self.services.tls_faults.clone(),
             ledger: ledger.collect(),
             adopted: record.adopted.clone(),

@@ -13,7 +13,7 @@ use super::observe::observer::HostObserver;
 use super::observe::survey::Survey;
 
 impl HostObserver {
-    /// An agent of 0.1 stores the progress without the record of changes. After its upgrade, no higher
+    /// The home of a host that last ran 0.1 has the progress without the record of changes, and no higher
     /// number would bring that record.
     pub(super) fn complete_progress(&mut self, survey: &Survey) {
         let Some(own) = self.host.spec.as_mut() else { return };

@@ -1,5 +1,5 @@
 //! Checks a new etcd binary before a member is stopped or replaced for it (safety 42), and the
-//! votes of members whose nodes are about to be restarted with this release (safety 7).
+//! votes of members whose nodes do not report them (safety 7).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -32,7 +32,7 @@ pub(super) struct EtcdLogs {
 
 impl LocalNodes {
     /// Whether raft counts the vote of an upstream etcd whose node does not report that, because it
-    /// is of an earlier release or not adopted yet. Otherwise the rollout that ends this would count
+    /// is not adopted yet, or has not looked yet. Otherwise the rollout that ends this would count
     /// on that vote.
     pub(crate) async fn find_unreported_vote(
         &mut self,
@@ -81,7 +81,7 @@ impl LocalNodes {
         if !serves || programs == last_programs(&home) {
             return None;
         }
-        // An adopted etcd, and a node of an earlier release, have not recorded their version.
+        // The home of an adopted etcd has no record of its version, nor has one from before 0.3.
         if let Some(release) = EtcdRelease::from_number(&status.version) {
             admission::record_served_version(&home, status.member, release);
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_cluster::{Fault, Observed};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::BundleName;
-use quorate_plan::report::{Facts, Home, Platform, Problem, ProblemKind, ProblemView, Reconciler};
+use quorate_plan::report::{Facts, Home, Platform, ProblemKind, ProblemView, Reconciler};
 
 use super::tls_files::etcdctl_variables;
 use super::{ClusterHome, ClusterHomeError, UpState};
@@ -73,10 +73,6 @@ impl ClusterHome {
         for (node, since) in &up.away_since {
             facts.away_since.entry(node.clone()).or_insert(*since);
         }
-        // A former release has written only the reason, and the step as a sentence.
-        let kind = up.blocked_reason.as_deref().and_then(ProblemKind::from_reason);
-        let of_former_release = || kind.map(|kind| Problem::new(kind, &up.step));
-        facts.hosts.reported_obstacle =
-            up.obstacle.as_ref().and_then(ProblemView::to_problem).or_else(of_former_release);
+        facts.hosts.reported_obstacle = up.obstacle.as_ref().and_then(ProblemView::to_problem);
     }
 }

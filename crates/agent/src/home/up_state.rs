@@ -28,16 +28,16 @@ pub struct UpState {
     /// Whether it has waited so long for a quorum that it accepts a recovery.
     #[serde(default)]
     pub is_outage_lasting: bool,
-    /// Whether a quorum has answered in its last turn. Former releases did not write it.
+    /// Whether a quorum has answered in its last turn.
     #[serde(default)]
     pub has_quorum: bool,
     /// Whether its last step needs a person.
     #[serde(default)]
     pub is_blocked: bool,
-    /// The reason of that step, such as `RecoveryRequired`. Former releases did not write it.
+    /// The reason of that step, such as `RecoveryRequired`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_reason: Option<String>,
-    /// That step as a problem. Former releases did not write it.
+    /// That step as a problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<ProblemView>,
     /// What it has found of its own work: lasting failures, and a standstill.

@@ -8,7 +8,7 @@ use crate::{Defaults, Wanted};
 
 /// Tells a node to leave etcd's v2 API off unless it has keys, if it is `true`. This is no setting, because
 /// a release that does not know a setting cannot read a configuration that has it. It keeps the name under
-/// which earlier releases know it, so that their nodes obey it too.
+/// which 0.4 knows it, so that the nodes of that release obey it too.
 pub const AVOIDS_V2_VARIABLE: &str = "QUORATE_HAS_AUTH";
 
 /// The v2 API knows no users, and its keys are in no backup. Authentication outlasts `spec.auth`, so

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{MemberId, Timestamp};
 
@@ -129,55 +129,45 @@ pub struct Exit {
     pub detail: String,
 }
 
-/// For `#[serde(with)]` in records that an earlier release reads after an upgrade is taken back. It
-/// does not know [`ExitKind::DiskFailed`], which is therefore written as `Unknown` with a flag.
-pub mod compatible_exit {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use super::{Exit, ExitKind};
-
-    #[derive(Serialize, Deserialize)]
+/// Reads an exit, for `#[serde(deserialize_with)]`. 0.3 and 0.4 have stored and sent
+/// [`ExitKind::DiskFailed`] as `Unknown` with a flag.
+///
+/// # Errors
+///
+/// Those of the deserializer.
+pub fn deserialize_exit<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Exit>, D::Error> {
+    #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Stored {
+    struct Flagged {
         #[serde(flatten)]
         exit: Exit,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default)]
         is_disk_failure: bool,
     }
 
-    /// Writes an exit.
-    ///
-    /// # Errors
-    ///
-    /// Those of the serializer.
-    pub fn serialize<S: Serializer>(exit: &Option<Exit>, to: S) -> Result<S::Ok, S::Error> {
-        let store = |exit: Exit| {
-            let is_disk_failure = exit.kind == ExitKind::DiskFailed;
-            let kind = if is_disk_failure { ExitKind::Unknown } else { exit.kind };
-            Stored { exit: Exit { kind, ..exit }, is_disk_failure }
-        };
-        exit.clone().map(store).serialize(to)
+    let Some(Flagged { mut exit, is_disk_failure }) = Option::deserialize(from)? else {
+        return Ok(None);
+    };
+    if is_disk_failure {
+        exit.kind = ExitKind::DiskFailed;
     }
+    Ok(Some(exit))
+}
 
-    /// Reads an exit.
-    ///
-    /// # Errors
-    ///
-    /// Those of the deserializer.
-    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Exit>, D::Error> {
-        let load = |Stored { exit, is_disk_failure }| {
-            if is_disk_failure { Exit { kind: ExitKind::DiskFailed, ..exit } } else { exit }
-        };
-        Ok(Option::deserialize(from)?.map(load))
-    }
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
 
     #[test]
-    fn a_disk_failure_is_read_back_and_is_unknown_to_an_earlier_release() {
-        let (at, detail) = (crate::Timestamp(1), "EIO".to_owned());
-        let member = Some(crate::MemberId(u64::MAX));
-        let exit = Some(Exit { kind: ExitKind::DiskFailed, member, at, detail });
-        let json = serialize(&exit, serde_json::value::Serializer).unwrap();
-        assert_eq!(serde_json::from_value::<Exit>(json.clone()).unwrap().kind, ExitKind::Unknown);
-        assert_eq!(deserialize(json).unwrap(), exit);
+    fn a_disk_failure_is_read_in_its_own_form_and_in_that_of_0_4() {
+        for stored in [
+            json!({"kind": "DiskFailed", "member": "ab", "at": 1, "detail": "EIO"}),
+            json!({"kind": "Unknown", "member": "ab", "at": 1, "detail": "EIO", "isDiskFailure": true}),
+        ] {
+            let exit = deserialize_exit(stored).unwrap().unwrap();
+            assert_eq!((exit.kind, exit.detail.as_str()), (ExitKind::DiskFailed, "EIO"));
+        }
     }
 }

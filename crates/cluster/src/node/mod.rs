@@ -9,6 +9,6 @@ mod report;
 
 pub use disk::{DataOwner, Disk};
 pub use etcd_findings::{AVOIDS_V2_VARIABLE, EtcdFindings, V2Api, Vote};
-pub use exit::{Exit, ExitKind, compatible_exit};
+pub use exit::{Exit, ExitKind, deserialize_exit};
 pub use log::{LogEnd, NodeLog};
 pub use report::{NodePhase, NodeReport};

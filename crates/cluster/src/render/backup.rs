@@ -21,10 +21,10 @@ pub const STORE_CA_DIR: &str = "/etc/quorate/store-ca";
 pub const IDENTITY_DIR: &str = "/etc/quorate/identity";
 
 /// Has `backup export` and `snapshot extract` write a file that only the embedded engine restores. It is
-/// no flag, because the image of a former release would refuse that.
+/// a variable, as 0.4 sets and reads it.
 pub const PACKED_VARIABLE: &str = "QUORATE_PACKED_SNAPSHOT";
 
-/// Has the name that a job records in its backups. It is no flag, for the same reason.
+/// Has the name that a job records in its backups. It is no flag, because the image of 0.4 would refuse that.
 pub const CLUSTER_NAME_VARIABLE: &str = "QUORATE_BACKUP_CLUSTER_NAME";
 /// Names a file to which `backup export` writes what it has exported, as JSON.
 pub const RESTORE_STATUS_VARIABLE: &str = "QUORATE_RESTORE_STATUS_FILE";

@@ -147,7 +147,7 @@ impl HashVerdict {
 pub struct ObservedUpkeep {
     /// The time by the wall clock.
     pub wall_time: Timestamp,
-    /// The volumes of the nodes that run. Nodes and agents of 0.1 do not report theirs.
+    /// The volumes of the nodes that run.
     pub volumes: BTreeMap<NodeName, DataVolume>,
     /// The volumes of nodes whose engines do not run. They only lead to warnings.
     pub idle_volumes: BTreeMap<NodeName, DataVolume>,

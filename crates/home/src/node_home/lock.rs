@@ -136,8 +136,8 @@ fn is_same_file(one: &File, other: &File) -> bool {
 }
 
 /// The files that the engines lock while they run: etcd its database, the embedded engine its
-/// store. If one of them is locked, an engine runs without `quorate node`, or under an earlier
-/// release that did not lock the data directory.
+/// store. If one of them is locked, an engine runs without `quorate node`, or under one of a
+/// release that did not lock the data directory, whose data must not be opened either.
 fn engine_lock_files(data: &Path) -> Vec<PathBuf> {
     let stores = fs::read_dir(engine_dir(data).join("store")).into_iter().flatten().flatten();
     let stores = stores.map(|it| it.path().join("sled"));

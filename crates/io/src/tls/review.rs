@@ -99,7 +99,7 @@ fn ca_warnings(cas: &[CertificateFields], now: Duration) -> Vec<String> {
     cas.iter().filter_map(|ca| warn(ca).filter(|_| !is_reissued(ca))).collect()
 }
 
-/// Earlier releases took the first common name, so such a client becomes another user.
+/// A certificate from the time of 0.1, which took the first common name, may now mean another user.
 pub(super) fn common_name_warning(certificate: &CertificateFields) -> Option<String> {
     let (first, last) = (certificate.common_names.first()?, certificate.common_name());
     (first != last).then(|| {

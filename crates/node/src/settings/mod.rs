@@ -8,8 +8,6 @@ mod config_file;
 pub(crate) mod discovery;
 mod validate;
 
-use std::path::Path;
-
 use quorate_cluster::render::{NodeConfig, RenderError, env_name, env_settings, flag_settings};
 
 use self::config_file::ConfigFile;

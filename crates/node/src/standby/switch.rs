@@ -347,7 +347,7 @@ fn refuse_streams((count, urls): (u64, Vec<String>)) -> Result {
         return Ok(());
     }
     fail(format!(
-        "clients use the source directly (streams: {count}; see `ss -tnp` beside {}), and would keep their locks there; stop them, or point them at a standby with clients: Relay. For backup jobs and standbys of Quorate 0.2, add --allow-direct-clients",
+        "clients use the source directly (streams: {count}; see `ss -tnp` beside {}), and would keep their locks there; stop them, or point them at a standby with clients: Relay",
         urls.join(", ")
     ))
 }

@@ -56,11 +56,9 @@ pub(crate) fn note_removed_report(cluster: &Cluster, memory: &mut Memory, now: T
 }
 
 fn reported_conflict(cluster: &Cluster) -> Option<OtherOperator> {
-    let (status, reason) = (cluster.status(), ProblemKind::TwoOperators.reason());
-    let cause = status.problems.iter().find(|it| it.reason == reason).map(|it| it.cause.clone());
-    // An operator of an earlier release writes only the condition.
-    let has_condition = status.condition("Degraded").is_some_and(|it| it.reason == reason);
-    (cause.is_some() || has_condition).then_some(OtherOperator::Reported(cause))
+    let reason = ProblemKind::TwoOperators.reason();
+    let problem = cluster.status().problems.iter().find(|problem| problem.reason == reason)?;
+    Some(OtherOperator::Reported(problem.cause.clone()))
 }
 
 /// The image in a pod that its operator has chosen, and not the spec. With an upstream etcd,
@@ -114,7 +112,7 @@ pub(crate) fn is_from_other_operator(
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let is_foreign = |created_at: Timestamp| match operator_check.own_pods.get(name) {
         Some(own) => pod.metadata.uid.as_ref() != Some(own),
-        // An older pod may be one of this operator's former release.
+        // An older pod may be one that this operator has made before its upgrade.
         None => created_at.since(operator_check.executor_created_at) > MAX_CLOCK_SKEW_MS,
     };
     let is_recent = |at: Timestamp| now.since(at) < OTHER_OPERATOR_TRUCE_MS;

@@ -40,7 +40,7 @@ pub(crate) fn is_pod_outdated(
 
     let builder = ObjectBuilder::of(cluster);
     let config = builder.pod_config(render::node_config(wanted, &[], name, ""));
-    if !builder.is_current_digest(pod.annotations().get(DIGEST_ANNOTATION), &config) {
+    if pod.annotations().get(DIGEST_ANNOTATION) != Some(&builder.pod_digest(&config)) {
         return true;
     }
 
@@ -76,8 +76,7 @@ pub(crate) fn is_pod_obsolete(
         return false;
     }
     let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
-    let is_outdated = !ObjectBuilder::of(cluster)
-        .is_current_digest(annotation(DIGEST_ANNOTATION), config)
+    let is_outdated = annotation(DIGEST_ANNOTATION) != Some(&ObjectBuilder::of(cluster).pod_digest(config))
         || cluster
             .object
             .spec

@@ -81,9 +81,6 @@ pub(crate) fn read_rollout(
     if memory.problems.other_operator.is_some() && nodes.values().all(|it| !it.outdated) {
         return readings;
     }
-    // Nodes of 0.1, which report no volume, cannot read a store that a later release has opened.
-    let has_first_store_format = cluster.object.spec.engine() == Engine::Embedded
-        && raw.statuses.keys().filter_map(|it| raw.reports.get(it)).any(|it| it.volume.is_none());
     let refusal = match memory.failures.lasting(Work::STEP) {
         Some(TurnFailure::Refused(why)) => Some(why),
         _ => None,
@@ -98,7 +95,7 @@ pub(crate) fn read_rollout(
         let is_unstarted = pod.is_none_or(interpret::lacks_image);
         let program = Program {
             id: readings.target.programs.first().cloned().unwrap_or_default(),
-            is_reversible: is_unstarted || !has_first_store_format,
+            is_reversible: true,
             is_unstarted,
             is_rolled_back: false,
         };

@@ -49,13 +49,12 @@ pub(crate) const COPY_CONTAINER: &str = "quorate";
 /// and every new image reaches the members. But a change of this template in a new release would
 /// also restart every member of every cluster, as soon as the operator is upgraded. If such a
 /// change can wait for the next restart of a member, it is undone here, so that the digest is
-/// computed from the value that earlier releases had. Members that were created by those releases
-/// then count as up to date, and so do the members of this release if the operator is set back to
-/// an earlier one.
+/// computed from the value that the first release had, as 0.4 does too. The pods of 0.4 then count as
+/// up to date, and so do those of this release if the operator is set back.
 fn with_first_release_values(mut spec: Value) -> Value {
     spec["containers"][0]["readinessProbe"]["httpGet"]["path"] = json!("/health");
     for init in spec["initContainers"].as_array_mut().into_iter().flatten() {
-        // Fields that earlier releases did not have are left out.
+        // Fields that the first release did not have are left out.
         for new in ["terminationMessagePolicy", "resources"] {
             init.as_object_mut().map(|fields| fields.remove(new));
         }
@@ -86,18 +85,6 @@ impl ObjectBuilder<'_> {
     /// A digest of everything that a restart of a member can change. Settings that matter only to
     /// its first start are left out.
     pub(crate) fn pod_digest(&self, config: &NodeConfig) -> String {
-        self.digest_with(config, with_canonical_quantities)
-    }
-
-    /// Whether a pod with this digest has that configuration. Up to 0.2, the digest had each
-    /// quantity as it was spelled.
-    pub(crate) fn is_current_digest(&self, digest: Option<&String>, config: &NodeConfig) -> bool {
-        digest.is_some_and(|it| {
-            *it == self.pod_digest(config) || *it == self.digest_with(config, |spec| spec)
-        })
-    }
-
-    fn digest_with(&self, config: &NodeConfig, spell: fn(Value) -> Value) -> String {
         let mut lasting = NodeConfig {
             initial_cluster: Vec::new(),
             initial_cluster_state: InitialState::New,
@@ -112,7 +99,7 @@ impl ObjectBuilder<'_> {
             lasting.extra.remove("listen-metrics-urls");
         }
         let spec = with_first_release_values(self.pod_spec("", "", None, PodStart::default()));
-        hex_digest(&json!([lasting.settings(), spell(spec)]))
+        hex_digest(&json!([lasting.settings(), with_canonical_quantities(spec)]))
     }
 
     /// The pod that runs one member.

@@ -32,7 +32,7 @@ pub(crate) async fn note_namespace_deletion(
         return;
     }
     problems.namespace_read_at = Some(raw.steady_now);
-    // The roles of an earlier release do not allow this, and an error must not delay a repair.
+    // An error must not delay a repair.
     let namespaces = Api::<Namespace>::all(reader.kube.clone());
     let namespace = namespaces.get_metadata(&cluster.names.namespace).await;
     problems.is_namespace_deleted =

@@ -260,10 +260,6 @@ fn degraded<'a>(
         (None, None, Some(names)) => ("NotHealthy", names),
         (None, None, None) => return (Some(false), "AllHealthy", String::new()),
     };
-    // An operator of an earlier release reads this message back, and would make it grow.
-    if reason == Kind::TwoOperators.reason() {
-        return (Some(true), reason, message);
-    }
     (Some(true), reason, with_all_of(Kind::MemberCrashed, problems, message))
 }
 

@@ -1,5 +1,5 @@
-//! Finds the problems that a status cannot have: because its operator is gone, or is of a release
-//! without `status.problems`. The status is read back as an observation, for the planner's report.
+//! Finds the problems that a status cannot have: because its operator is gone, or it was stored before
+//! 0.3, without `status.problems`. The status is read back as an observation, for the planner's report.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ fn facts(object: &ClusterObject, checked: &CheckedStatus, sighting: &Sighting<'_
         facts.is_paused = status.phase == Some(Phase::Paused);
         facts.machines = of_members(|it| it.machine.clone());
         facts.away_since = away_since(status, sighting.now);
-        // An earlier release has only the time at which the first member has become unhealthy.
+        // A status from before 0.3 has only the time at which the first member has become unhealthy.
         if let Some(degraded) = status.condition("Degraded").filter(|it| it.reason == "NotHealthy")
             && facts.away_since.is_empty()
         {
@@ -87,7 +87,7 @@ fn facts(object: &ClusterObject, checked: &CheckedStatus, sighting: &Sighting<'_
     facts
 }
 
-/// What an earlier release has said in `blocked` and in the conditions. Its sentences stay whole.
+/// What a status from before 0.3 says in `blocked` and in the conditions. Its sentences stay whole.
 fn problems_in_sentences(status: &ClusterStatus, platform: &Platform) -> Vec<ProblemView> {
     let blocked = status.blocked.iter().filter_map(|it| {
         let problem = Problem::new(ProblemKind::from_reason(&it.reason)?, &it.message);

@@ -130,9 +130,9 @@ pub(crate) async fn evict_pod(
 }
 
 /// Whether the budget forbids the eviction of this node's pod only because the readiness probes
-/// of other members keep failing, although these members serve. A pod keeps the probes that it
-/// was created with. Those of earlier releases fail during every alarm, and the change that
-/// ends an alarm, such as a larger quota, needs each pod to be replaced.
+/// of other members keep failing, although these members serve. That happens with a sidecar that does not
+/// get ready, or with the probe that a pod has kept from the first release, which fails during every
+/// alarm. The change that ends this needs each pod to be replaced.
 async fn is_eviction_blocked_by_probes(
     cluster: &Cluster,
     memory: &mut Memory,

@@ -29,8 +29,6 @@ pub struct AgentSituation {
     pub promised: Vec<NodeName>,
     /// The node of this host whose restart the lead agent, on another host, permits.
     pub permitted: Option<NodeName>,
-    /// Whether the lead agent is of 0.1, which never passes a canary.
-    pub lacks_canaries: bool,
     /// See [`keep_peer_ports`].
     pub last_peer_urls: BTreeMap<NodeName, String>,
     /// Whether a host that is new in the spec does not answer.
@@ -65,9 +63,6 @@ impl AgentSituation {
         // The lead agent chooses the order of restarts. If it reads other pages than this agent,
         // the two would otherwise wait for different nodes for ever.
         if let Some(permitted) = &self.permitted {
-            if self.lacks_canaries {
-                observed.rollout.affected.clear();
-            }
             for (_, node) in observed.nodes.iter_mut().filter(|it| it.0 != permitted) {
                 node.outdated = false;
                 if let Process::Running { supervised } = &mut node.process {

@@ -65,8 +65,8 @@ pub enum HostFault {
     OfAgent(Problem),
     /// systemd runs its member, after `quorate release`.
     Released,
-    /// The members refuse its agent. Agents of earlier releases do not tell their answer.
-    LockedOut(Option<String>),
+    /// The members refuse its agent with this answer.
+    LockedOut(String),
     /// Its cluster file is refused.
     FileRefused {
         /// The error.
@@ -172,8 +172,7 @@ Problem::new(ProblemKind::HostTooFar, cause).remedy(Remedy::edit_spec(fix))
 }
 HostFault::OfAgent(problem) => Problem { remedies: vec![read_journal()], ..problem.clone() },
 HostFault::LockedOut(answer) => {
-                    let answer = answer.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
-                    let cause = format!("the members refuse its agent{answer}");
+                    let cause = format!("the members refuse its agent: {answer}");
                     Problem::new(ProblemKind::AgentLockedOut, cause)
                         .remedy(run("the status there says what to correct", "quorate status"))
                 }

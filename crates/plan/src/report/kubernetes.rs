@@ -92,8 +92,8 @@ pub enum OtherOperator {
         /// The image that this operator would choose.
         own_image: String,
     },
-    /// The status reports it, with this cause unless an earlier release has written it.
-    Reported(Option<String>),
+    /// The status reports it, with this cause.
+    Reported(String),
 }
 
 /// A member that does not run `spec.version`.
@@ -319,7 +319,7 @@ fn two_operators(other: &OtherOperator) -> Problem {
         OtherOperator::Found { its_image, own_image } => {
             format!("{CAUSE}, and has members run {its_image} where this one would run {own_image}")
         }
-        OtherOperator::Reported(cause) => cause.as_deref().unwrap_or(CAUSE).to_owned(),
+        OtherOperator::Reported(cause) => cause.clone(),
     };
     Problem::new(ProblemKind::TwoOperators, cause).remedy(Remedy::run(
         "uninstall one of them, give each its own watchNamespaces, or give both the same nodeImage",

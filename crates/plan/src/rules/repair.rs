@@ -269,8 +269,8 @@ fn wait_for_silent_voter(view: &ClusterView<'_>) -> RuleOutcome {
     RuleOutcome::Hold(Step::Wait { what, since })
 }
 
-/// Takes the leadership from a voter that has stalled, which the embedded engine before 0.3 does not
-/// give up by itself. This rule comes last, so that a transfer that keeps failing delays nothing else.
+/// Takes the leadership from a voter that has stalled, which a member that no longer applies entries
+/// does not give up by itself. This rule comes last, so that a transfer that keeps failing delays nothing else.
 pub(crate) fn relieve_stalled_leader(view: &ClusterView<'_>) -> RuleOutcome {
     let leader = view.voters().find(|it| view.is_leader(it) && view.is_stalled(it));
     leader.filter(|it| view.can_stop(it)).map_or(RuleOutcome::Pass, |it| move_leader(view, it))

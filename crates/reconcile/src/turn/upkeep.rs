@@ -50,7 +50,6 @@ pub(super) async fn check_members<E: Executor>(
     let is_in_charge = !is_paused && executor.is_in_charge(seen, step);
     let Members { client, client_urls, history, .. } = executor.members(seen);
 
-    history.stalls.recheck_unsynced(client, &client_urls).await;
     if is_in_charge {
         history.canaries.test_writes(client, &client_urls, &wanted, (*seen).borrow_mut()).await;
     }

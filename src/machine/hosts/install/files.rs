@@ -17,7 +17,7 @@ use crate::machine::nodes::member_user::MEMBER_USER_VARIABLE;
 const ENGINE_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/engine.conf";
 /// What precedes the engine's name or path in the drop-in.
 const ENGINE_LINE_PREFIX: &str = "Environment=ENGINE_OPTION=--engine=";
-/// The drop-in that names the members' user. It sets a variable, which an earlier release ignores.
+/// The drop-in that names the members' user.
 const USER_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/member-user.conf";
 const DROP_IN_HEADER: &str = "# Written by `quorate install`.\n[Service]\n";
 

@@ -56,13 +56,8 @@ async fn check_host(name: &NodeName, node: &WantedNode) -> Option<Finding> {
     else {
         return Some(Finding::Note(format!("{name} ({host}) is reachable, and has no agent yet")));
     };
-    // An agent that requires TLS refuses this request, and since 0.3 its refusal has the date too.
-    let Some(their_time) = page.headers.get(DATE).and_then(|it| parse_time(it.to_str().ok()?))
-    else {
-        return Some(Finding::Note(format!(
-            "the agent of {name} ({host}) does not tell its time; compare `date -u` on both hosts"
-        )));
-    };
+    // An agent that requires TLS refuses this request, but its refusal has the date too.
+    let their_time = parse_time(page.headers.get(DATE)?.to_str().ok()?)?;
     // The page was made at some moment during the request, so only the time outside of it counts.
     let (difference_ms, direction) =
         (their_time.since(Clock.now()), "ahead of").max((asked_at.since(their_time), "behind"));

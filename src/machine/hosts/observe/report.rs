@@ -118,8 +118,7 @@ fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
         Err(why @ NoPage::Silent) => vec![HostFault::Silent(why.to_string())],
         Err(why) => vec![HostFault::Foreign(why.to_string())],
         Ok(page) => {
-            let lockout = page.is_locked_out.then(|| HostFault::LockedOut(page.lockout.clone()));
-            let others = page.other_problems.as_ref().unwrap_or(&page.problems);
+            let lockout = page.lockout.clone().map(HostFault::LockedOut);
             let own = page
                 .own_problems
                 .iter()
@@ -127,7 +126,7 @@ fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
             lockout
                 .into_iter()
                 .chain(own)
-                .chain(others.iter().cloned().map(HostFault::Other))
+                .chain(page.other_problems.iter().cloned().map(HostFault::Other))
                 .collect()
         }
     }

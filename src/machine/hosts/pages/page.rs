@@ -1,19 +1,19 @@
 //! The page of an agent: all that it tells the agents of the other hosts, as one JSON object.
 //!
 //! Agents of different releases read each other's pages during an upgrade. So fields are only ever
-//! added, each with a default, and unknown ones are ignored. Times are stated as ages, because the
-//! clocks of the hosts may differ (safety 27). The one reading of a clock serves only to warn of that.
+//! added, each with a default, and unknown ones are ignored. The defaults also let the page of a release
+//! be read that is too old to run beside this one, which is how that is found out.
+//!
+//! Times are stated as ages, because the clocks of the hosts may differ (safety 27). The one reading of a
+//! clock serves only to warn of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::{DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId, LedgerReason, MemberId, NodeName, Process};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::rollout::Program;
 use quorate_cluster::tls::{TlsFault, TlsReport, with_scheme};
-use quorate_cluster::{
-    DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId,
-    LedgerReason, MemberId, NodeName, Process,
-};
 use quorate_home::ServiceState;
 use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub(crate) struct HostPage {
     pub(crate) format: u32,
     /// The version of the agent's binary.
     pub(crate) version: String,
-    /// The commit of that binary. Agents of version 0.1.0 do not tell it.
+    /// The commit of that binary.
     pub(crate) commit: Option<String>,
     /// The name of the cluster.
     pub(crate) cluster: String,
@@ -91,8 +91,8 @@ pub(crate) struct HostPage {
     pub(crate) unattended_leader: Option<MemberId>,
     /// What a person should look at on this host.
     pub(crate) problems: Vec<String>,
-    /// Those of these problems that no other field has. Agents of earlier releases do not tell them apart.
-    pub(crate) other_problems: Option<Vec<String>>,
+    /// Those of these problems that no other field has.
+    pub(crate) other_problems: Vec<String>,
     /// What this agent has found of its own work: lasting failures, and a standstill.
     #[serde(default)]
     pub(crate) own_problems: Vec<ProblemView>,
@@ -150,8 +150,8 @@ pub(crate) struct HostCertificates {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) are_adopted: bool,
     /// The spec that they were checked against. For one turn after a change, it is older than the
-    /// spec on the page. Agents of 0.1 do not tell it.
-    pub(crate) checked_spec: Option<SpecNumber>,
+    /// spec on the page.
+    pub(crate) checked_spec: SpecNumber,
 }
 
 impl HostPage {
@@ -176,8 +176,10 @@ impl HostPage {
 
     /// Whether what the page says of its certificates holds for this spec.
     pub(crate) fn has_checked_certificates(&self, spec: SpecNumber) -> bool {
-        let checked = self.certificates.as_ref().and_then(|it| it.checked_spec);
-        checked.or(self.spec.as_ref().map(|it| it.number)) == Some(spec)
+        match &self.certificates {
+            Some(certificates) => certificates.checked_spec == spec,
+            None => self.spec.as_ref().is_some_and(|stored| stored.number == spec),
+        }
     }
 
     /// Whether the page shows that an engine of the cluster has run, so that writes may have been
@@ -229,7 +231,7 @@ pub(crate) struct NodePage {
     /// The file system that holds its data.
     #[serde(default)]
     pub(crate) volume: Option<DataVolume>,
-    /// The binaries that are installed on its host. Agents of 0.1 do not tell them.
+    /// The binaries that are installed on its host.
     #[serde(default)]
     pub(crate) program: Option<Program>,
     /// `spec.rollout.restartedAt` at its last start.
@@ -314,9 +316,9 @@ impl StartSettings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AgedExit {
-    /// Never [`ExitKind::DiskFailed`], with which agents of earlier releases could not read the page.
     kind: ExitKind,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// An agent of 0.4 sends [`ExitKind::DiskFailed`] as `Unknown` with this flag.
+    #[serde(default, skip_serializing)]
     is_disk_failure: bool,
     pub(crate) member: Option<MemberId>,
     pub(crate) detail: String,
@@ -325,9 +327,7 @@ pub(crate) struct AgedExit {
 
 impl AgedExit {
     pub(crate) fn new(Exit { kind, member, detail, .. }: Exit, age_ms: u64) -> AgedExit {
-        let is_disk_failure = kind == ExitKind::DiskFailed;
-        let kind = if is_disk_failure { ExitKind::Unknown } else { kind };
-        AgedExit { kind, is_disk_failure, member, detail, age_ms }
+        AgedExit { kind, is_disk_failure: false, member, detail, age_ms }
     }
 
     pub(crate) fn kind(&self) -> ExitKind {
@@ -382,9 +382,8 @@ mod tests {
             (new, json!({"checkedSpec": new}), true),
             (new, json!({"checkedSpec": old}), false),
             (old, json!({"checkedSpec": old}), false),
-            // An agent of a former release must not hold up the change for ever.
-            (new, json!({}), true),
-            (old, json!({}), false),
+            (new, json!(null), true),
+            (old, json!(null), false),
         ] {
             let json =
                 json!({"spec": {"number": stored, "text": ""}, "certificates": certificates});
