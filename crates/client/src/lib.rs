@@ -33,6 +33,7 @@ mod page_connections;
 pub mod peer;
 mod proof;
 mod public_pages;
+mod release;
 mod snapshot;
 mod status;
 mod upkeep;

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::moves::MoveStatus;
-use quorate_cluster::{Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Role};
+use quorate_cluster::{
+    Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Release, Role,
+};
 use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY};
+use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY, RELEASE_KEY};
 use tonic::metadata::MetadataValue;
 
 use super::deadlines;
@@ -27,6 +29,8 @@ pub struct Status {
     pub role: Role,
     /// The engine's version, such as `3.4.23`.
     pub version: String,
+    /// The release of Quorate, which the embedded engine names here from 0.5 on.
+    pub release: Option<Release>,
     /// The size of the store's file, in bytes.
     pub db_size: u64,
     /// The raft term of the member.
@@ -91,6 +95,7 @@ impl Client {
                 let begun = Clock.monotonic();
                 let mut request = tonic::Request::new(pb::StatusRequest {});
                 request.metadata_mut().insert_bin(MOVE_STATUS_KEY, MetadataValue::from_bytes(b"?"));
+                request.metadata_mut().insert(RELEASE_KEY, MetadataValue::from_static("?"));
                 let (metadata, answer, _) =
                     MaintenanceClient::new(channel).status(request).await?.into_parts();
                 deadlines::record_answer(endpoint, begun);
@@ -108,12 +113,14 @@ impl Client {
                     .unwrap_or_else(unknown),
             )
         });
+        let release = metadata.get(RELEASE_KEY).and_then(|number| number.to_str().ok());
         Ok(Status {
             cluster: ClusterId(header.cluster_id),
             member: MemberId(header.member_id),
             leader: (answer.leader != 0).then_some(MemberId(answer.leader)),
             role: if answer.is_learner { Role::Learner } else { Role::Voter },
             version: answer.version.clone(),
+            release: release.and_then(Release::from_number),
             db_size: answer.db_size.try_into().unwrap_or_default(),
             raft_term: answer.raft_term,
             raft_index: answer.raft_index,

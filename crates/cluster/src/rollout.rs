@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::standby::StandbyRecord;
-use super::{NodeName, Timestamp, Wanted};
+use super::{NodeName, ObservedReleases, Timestamp, Wanted};
 
 /// What members are started with, except for their addresses and TLS, which have their own order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -174,6 +174,8 @@ pub struct ObservedRollout {
     pub is_queued: bool,
     /// Why Kubernetes would refuse the next pod of a running node, as a dry run has shown.
     pub refused_pods: BTreeMap<NodeName, String>,
+    /// The releases of Quorate that run now.
+    pub releases: ObservedReleases,
 }
 
 impl ObservedRollout {

@@ -24,6 +24,10 @@ pub const BATCHED_WATCH_KEY: &str = "quorate-batched-watch";
 /// The key of the gRPC metadata with which a Status call asks for the state of a move, and gets it.
 pub const MOVE_STATUS_KEY: &str = "quorate-move-bin";
 
+/// The key of the gRPC metadata with which a Status call asks for the number of Quorate's release, and
+/// gets it from 0.5 on.
+pub const RELEASE_KEY: &str = "quorate-release";
+
 /// Begins each error in a member's status that says that its own disk has stalled. Reconcilers of
 /// other releases look for these words.
 pub const DISK_STALLED: &str = "the disk has stalled";

@@ -31,6 +31,7 @@ mod outage;
 mod peer_url;
 pub mod proof;
 pub mod recovery;
+mod releases;
 pub mod report;
 mod retry;
 mod rollout;
@@ -50,6 +51,7 @@ pub use founding::StuckFounding;
 pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
+pub use releases::hold_for_old_releases;
 pub use rollout::judge_rollout;
 use rule_outcome::RuleOutcome;
 pub use rules::compaction::{may_compact_soon, smallest_quota_bytes};
@@ -92,6 +94,10 @@ const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 21] = [
 
 /// Returns the next step from what was `observed` towards what is `wanted`.
 pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
+    if let Some(step) = hold_for_old_releases(observed) {
+        return step;
+    }
+
     let Some(list) = observed.members.known() else {
         // With more nodes, the others may have to be started.
         if observed.nodes.len() == 1

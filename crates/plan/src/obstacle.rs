@@ -2,7 +2,7 @@
 //!
 //! What a person can do about each is in `crates/plan/src/report/obstacles.rs`.
 
-use quorate_cluster::{CallRefusal, Evidence, ExitKind, MemberId, NodeName};
+use quorate_cluster::{CallRefusal, Evidence, ExitKind, MemberId, NodeName, Release};
 
 /// Why a cluster is blocked, see [`Step::Blocked`](super::Step::Blocked).
 ///
@@ -125,6 +125,13 @@ pub enum Obstacle {
     RecoveryRequired(Loss),
     /// The spec would end the relay of a standby that is not promoted, so the relay goes on (safety 52).
     RelayInUse,
+    /// Members or agents run a release that this one cannot run beside.
+    ReleaseTooOld {
+        /// Their nodes.
+        nodes: Vec<NodeName>,
+        /// The oldest of their releases.
+        oldest: Release,
+    },
     /// A node needs a new member, and the spec permits that only if a person asks for it.
     RemediationDisabled {
         /// The node.
@@ -283,6 +290,12 @@ impl Obstacle {
             Obstacle::RelayInUse => {
                 "the spec has no relay any more, but clients may use it, so it goes on".into()
             }
+            Obstacle::ReleaseTooOld { nodes, oldest } => format!(
+                "a release of Quorate before {} runs on {} (the oldest is {oldest}), so this one \
+                 changes and repairs nothing",
+                Release::OLDEST_SUPPORTED,
+                comma_separated(nodes)
+            ),
             Obstacle::WeakerThanSource => {
                 "the spec is not followed, because it would let in those whom the source refuses"
                     .into()

@@ -17,6 +17,7 @@ pub mod metrics;
 pub mod metrics_page;
 mod proof;
 pub mod record_times;
+pub mod releases;
 pub mod rollout;
 pub mod stalls;
 mod standstill;

@@ -9,8 +9,8 @@ use quorate_cluster::rollout::{
 };
 use quorate_cluster::time::parse_time;
 use quorate_cluster::{
-    BackupMode, Health, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Timestamp,
-    Wanted,
+    BackupMode, Health, NodeName, Observed, ObservedNode, ObservedReleases, ObservedStore, Process,
+    Role, Timestamp, Wanted,
 };
 use quorate_plan::proof::{TEST_WRITE_BYTES, needs_test_write};
 
@@ -38,6 +38,8 @@ pub struct RolloutReadings {
     pub backup: Option<BackupStatus>,
     /// See [`ObservedRollout::is_queued`].
     pub is_queued: bool,
+    /// See [`ObservedRollout::releases`].
+    pub releases: ObservedReleases,
 }
 
 impl RolloutReadings {
@@ -87,6 +89,7 @@ impl CanaryHistory {
             unready,
             backup,
             is_queued,
+            releases,
         } = readings;
         let is_same_target = std::mem::replace(&mut self.target, target.clone()) == target;
         if now.since(self.sampled_at) >= MAX_LAG_MS {
@@ -101,6 +104,7 @@ impl CanaryHistory {
             target,
             is_queued,
             unreadable,
+            releases,
             ..ObservedRollout::default()
         };
         let failure = rollout.failure(wanted).cloned();

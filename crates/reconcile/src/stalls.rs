@@ -105,6 +105,7 @@ mod tests {
             leader: Some(MemberId(2)),
             role: Role::Voter,
             version: String::new(),
+            release: None,
             db_size: 0,
             raft_term: 1,
             raft_index: 100_000,

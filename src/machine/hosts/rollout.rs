@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
-use quorate_cluster::{NodeName, Observed, Wanted};
+use quorate_cluster::{NodeName, Observed, ObservedReleases, Release, Wanted};
 use quorate_io::version;
 use quorate_reconcile::rollout::RolloutReadings;
 
@@ -22,6 +22,25 @@ impl HostObserver {
                 own.progress.rollout.clone_from(&other.progress.rollout);
             }
         }
+    }
+
+    /// The releases of the members and of the agents that have answered.
+    pub(super) async fn read_releases(&self, survey: &Survey) -> ObservedReleases {
+        let mut urls = BTreeMap::new();
+        let mut agents = BTreeMap::new();
+        for (node, place) in &survey.places {
+            urls.insert(node.clone(), place.client_url.clone());
+            if let Ok(page) = survey.page_at(place)
+                && let Some(release) = Release::from_number(&page.version)
+            {
+                agents.insert(node.clone(), release);
+            }
+        }
+
+        let client = &self.surveyor.clients.for_list;
+        let releases =
+            self.interpreter.history.releases.read(client, &urls, &survey.statuses).await;
+        ObservedReleases { agents, ..releases }
     }
 
     pub(super) fn read_rollout(&self, wanted: &Wanted, survey: &Survey) -> RolloutReadings {

@@ -115,7 +115,7 @@ impl LocalNodes {
         wanted: &Wanted,
     ) -> Result<Observed, LocalError> {
         let file = self.read_record_file(wanted)?;
-        let rollout = self.read_rollout(wanted);
+        let mut rollout = self.read_rollout(wanted);
         let names: BTreeSet<_> =
             self.home.nodes()?.into_iter().chain(wanted.nodes.keys().cloned()).collect();
         let read = |name: NodeName| {
@@ -163,6 +163,7 @@ impl LocalNodes {
             file.record.founding.as_ref(),
         )
         .await;
+        rollout.releases = self.history.releases.read(&self.client, &endpoints, &statuses).await;
         self.client_urls = endpoints;
         if !endpoints_with_leader.is_empty() {
             self.endpoints = endpoints_with_leader;

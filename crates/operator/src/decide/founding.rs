@@ -304,6 +304,7 @@ mod tests {
             state_pages: None,
             client_urls: BTreeMap::new(),
             statuses: BTreeMap::new(),
+            releases: quorate_cluster::ObservedReleases::default(),
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
             unreachable: BTreeSet::new(),

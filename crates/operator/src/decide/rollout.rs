@@ -75,6 +75,7 @@ pub(crate) fn read_rollout(
         record: RolloutRecord { spec: None, ..record },
         target: target_setup(cluster),
         backup: memory.backup.report.as_ref().map(BackupReport::status_with_revision),
+        releases: raw.releases.clone(),
         ..RolloutReadings::default()
     };
     // One operator would wait for its canary, and the other call the cluster ready, in turn.

@@ -11,16 +11,12 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use quorate_client::{ClientError, Status, TimeLimit};
-use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{CallRefusal, NodeName, Process, RefusalKind, quorum};
+use quorate_cluster::tls::with_scheme;
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 use serde::{Deserialize, Serialize};
 
-use super::Reader;
-use super::machines::{MachineFindings, find_unreachable_volumes};
-use super::state_pages::read_state_pages;
-use super::traffic::read_traffic;
 use crate::cluster::Cluster;
 use crate::decide::chores;
 use crate::error::PodsError;
@@ -28,8 +24,12 @@ use crate::memory::{ClusterTls, Memory};
 use crate::names::{CLIENT_TLS_ANNOTATION, peer_port};
 use crate::readings::RawObservation;
 use crate::readings::future_times::{date_metadata, date_pod};
-use crate::readings::interpret::{self, client_port, pod_address};
+use crate::readings::interpret::{self, PodState, client_port, pod_address};
 use crate::readings::state_pages::StatePages;
+use super::Reader;
+use super::machines::{MachineFindings, find_unreachable_volumes};
+use super::state_pages::read_state_pages;
+use super::traffic::read_traffic;
 
 /// The pods and the volume claims of a cluster, by name.
 #[derive(Debug, Serialize, Deserialize)]
@@ -134,17 +134,7 @@ async fn ask_members(
             (node.clone(), interpret::pod_state(pod, reports.get(node), member, now))
         })
         .collect();
-    let client_urls: BTreeMap<NodeName, String> = addresses
-        .iter()
-        .filter(|(n, _)| {
-            pod_states.get(*n).is_some_and(|s| matches!(s.process, Process::Running { .. }))
-        })
-        .filter_map(|(n, ip)| {
-            let pod = pods.get(&cluster.status().places.get(n)?.pod)?;
-            let has_tls = pod.annotations().contains_key(CLIENT_TLS_ANNOTATION);
-            Some((n.clone(), with_scheme(&format!("{ip}:{}", client_port(pod)?), has_tls)))
-        })
-        .collect();
+    let client_urls = client_urls_of_running_nodes(cluster, &addresses, &pods, &pod_states);
 
     let client = reader.members.sharing_connections(TimeLimit::Answer);
     let calls = client_urls.iter().map(|(n, url)| async { (n.clone(), client.status(url).await) });
@@ -171,6 +161,8 @@ async fn ask_members(
         }
     }
     let traffic = read_traffic(&client, &statuses, &client_urls, out_of_sight).await;
+    let releases =
+        memory.times.history.releases.read(&reader.members, &client_urls, &statuses).await;
     let founding = cluster.status().founding.clone();
     let expected = founding.as_ref().map(|f| f.cluster.unwrap_or_else(|| f.cluster_id()));
     let is_of_cluster = |s: &Status| expected.is_none_or(|cluster| s.cluster == cluster);
@@ -209,12 +201,38 @@ async fn ask_members(
         state_pages,
         client_urls,
         statuses,
+        releases,
         endpoints,
         dwell_exempt,
         unreachable,
         traffic,
         members,
     }
+}
+
+/// Where the member of each running node is called.
+fn client_urls_of_running_nodes(
+    cluster: &Cluster,
+    addresses: &BTreeMap<NodeName, String>,
+    pods: &BTreeMap<String, Pod>,
+    pod_states: &BTreeMap<NodeName, PodState>,
+) -> BTreeMap<NodeName, String> {
+    let client_url = |node: &NodeName, address: &str| {
+        if !matches!(pod_states.get(node)?.process, Process::Running { .. }) {
+            return None;
+        }
+        let pod = pods.get(&cluster.status().places.get(node)?.pod)?;
+        let has_tls = pod.annotations().contains_key(CLIENT_TLS_ANNOTATION);
+        Some(with_scheme(&format!("{address}:{}", client_port(pod)?), has_tls))
+    };
+
+    let mut urls = BTreeMap::new();
+    for (node, address) in addresses {
+        if let Some(url) = client_url(node, address) {
+            urls.insert(node.clone(), url);
+        }
+    }
+    urls
 }
 
 async fn nodes_answering_peers(

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use quorate_client::Status;
 use quorate_cluster::spec::quantity_bytes;
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{Member, MemberId, MemberList, NodeName, NodeReport, ReadResult, Timestamp};
+use quorate_cluster::{ObservedReleases, Member, MemberId, MemberList, NodeName, NodeReport, ReadResult, Timestamp};
 
 use self::interpret::PodState;
 use self::state_pages::StatePages;
@@ -44,6 +44,8 @@ pub(crate) struct RawObservation {
     pub(crate) client_urls: BTreeMap<NodeName, String>,
     /// The Status answers of the members that answered.
     pub(crate) statuses: BTreeMap<NodeName, Status>,
+    /// The releases of these members.
+    pub(crate) releases: ObservedReleases,
     /// The client URLs of the members that follow a leader. They can read and change the member
     /// list.
     pub(crate) endpoints: Vec<String>,

@@ -12,7 +12,7 @@ use quorate_cluster::{NodeName, Observed, Process, Wanted, WantedNode};
 pub use rejoin::{RejoinVerdict, ServingRecovery, judge_rejoin};
 pub use takeover::{AgentState, UNATTENDED_LEADER_DWELL_MS, choose_new_leader};
 
-use crate::{Step, WaitReason};
+use crate::{Step, WaitReason, hold_for_old_releases};
 
 /// What an agent knows besides the observation.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +40,9 @@ pub struct AgentSituation {
 impl AgentSituation {
     /// The next step of the cluster, as this agent sees it.
     pub fn next_step(self, wanted: &Wanted, observed: &Observed) -> Step {
+        if let Some(step) = hold_for_old_releases(observed) {
+            return step;
+        }
         if let Some(addresses) = self.foreign_addresses {
             return wait_for(format!(
                 "a node on this host: the spec in force has {}, and none of these is an address of \

@@ -74,6 +74,7 @@ kinds! {
     ReadRefused: Error, "The members refuse Quorate's calls", "exit-codes.md#why-a-cluster-is-blocked";
     RecoveredElsewhere: Error, "Another host has recovered the cluster", "exit-codes.md#why-a-cluster-is-blocked";
     RelayInUse: Error, "The relay may still be in use", "exit-codes.md#why-a-cluster-is-blocked";
+    ReleaseTooOld: Error, "A member or an agent is too old for this release", "runbooks.md#a-release-is-too-old";
     RemediationDisabled: Error, "A lost member is not replaced", "exit-codes.md#why-a-cluster-is-blocked";
     StandbyRemoved: Error, "The standby has lost its source", "exit-codes.md#why-a-cluster-is-blocked";
     StartRefused: Error, "A node does not start", "exit-codes.md#why-a-node-ended";

@@ -49,6 +49,7 @@ reasons!(
     RecoveredElsewhere,
     RecoveryRequired,
     RelayInUse,
+    ReleaseTooOld,
     RemediationDisabled,
     StandbyRemoved,
     StartRefused,
@@ -225,6 +226,7 @@ impl Obstacle {
                 "put spec.standby back as it was; to end the relay, point the clients at the source, \
                  and give spec.standby clients: ReadOnly and endRelay: true",
             )],
+            Obstacle::ReleaseTooOld { .. } => vec![Remedy::ReachSupportedRelease],
             Obstacle::WeakerThanSource => vec![Remedy::edit_spec(
                 "take the change back, require certificates in spec.tls, or set spec.standby.allowWeakerProtection",
             )],

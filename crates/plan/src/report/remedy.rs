@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_cluster::{Fault, FixedBy, NodeName};
+use quorate_cluster::{Fault, FixedBy, NodeName, Release};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Platform};
@@ -24,6 +24,8 @@ pub enum Remedy {
     BringBackData,
     /// Take data that does not belong to the cluster away from this node, or from any node.
     MoveForeignData(Option<NodeName>),
+    /// Leave no member or agent running that is older than [`Release::OLDEST_SUPPORTED`].
+    ReachSupportedRelease,
 }
 
 /// A remedy in words, with a whole command. `Display` has both in one line.
@@ -152,7 +154,26 @@ impl Remedy {
                 };
                 vec![view(text, Some(Command::InspectData(node.clone())))]
             }
+            Remedy::ReachSupportedRelease => vec![view(way_to_supported_release(platform), None)],
         }
+    }
+}
+
+fn way_to_supported_release(platform: &Platform) -> String {
+    let release = Release::OLDEST_SUPPORTED;
+    match platform {
+        Platform::Machine(_) => format!(
+            "stop all members, with Ctrl-C or `quorate down`, and start `quorate up` again, which \
+             opens the data of any release; or first restart them with Quorate {release}"
+        ),
+        Platform::Hosts(_) | Platform::External(_) => format!(
+            "install Quorate {release} on every host, wait until it has restarted all members, and \
+             then upgrade again"
+        ),
+        Platform::Kubernetes(_) => format!(
+            "install the operator of Quorate {release}, give a pinned spec.image or nodeImage that \
+             release too, wait until all pods run it, and then upgrade again"
+        ),
     }
 }
 

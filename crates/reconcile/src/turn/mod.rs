@@ -6,6 +6,7 @@
 //! The upkeep comes after the step, so that its failures stop no repair. It also follows a step that has
 //! failed, because a rollback may be what that step needs. During a pause, only the certificates and the
 //! backups are kept up. A hibernation that is recorded takes the place of the step and of the upkeep.
+//! Beside a release that is too old, there is neither a recovery, nor a step, nor any upkeep.
 
 mod security;
 mod step;
@@ -17,7 +18,7 @@ use quorate_cluster::Observed;
 use quorate_cluster::auth::AuthChange;
 use quorate_plan::hosts::wait_for;
 use quorate_plan::report::Report;
-use quorate_plan::{Step, reason_for_step};
+use quorate_plan::{Step, hold_for_old_releases, reason_for_step};
 
 use self::step::StepResult;
 use crate::Outcome;
@@ -161,6 +162,10 @@ impl<E: Executor> OpenTurn<E> {
 impl<E: Nodes + Security + Recovery> OpenTurn<E> {
     /// Takes up a recovery, or else tries the step and does the upkeep.
     async fn manage_nodes(&mut self, executor: &mut E) -> Result<StepResult, E::Error> {
+        if hold_for_old_releases(&self.observed).is_some() {
+            return Ok(StepResult::unrecorded(Outcome::Done));
+        }
+
         // An error ends the work, because a recovery that is half recorded must not be followed by a
         // start of the former members.
         if Box::pin(executor.recover(&self.seen, &self.planned)).await? {

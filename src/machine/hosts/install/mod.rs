@@ -9,6 +9,7 @@ mod disk;
 mod files;
 mod member_user;
 mod new_cluster;
+mod old_releases;
 mod other_hosts;
 mod this_host;
 
@@ -61,6 +62,7 @@ pub(crate) async fn check_host(
 ) -> Result<Vec<Finding>, RunError> {
     let mut findings = this_host::check(installation)?;
     findings.extend(this_host::check_engine_upgrade(installation).await);
+    findings.extend(old_releases::check(installation).await);
     findings.extend(member_user::check(installation));
     findings.extend(disk::check(installation.home.dir()));
     findings.extend(other_hosts::check(installation).await);

@@ -16,7 +16,8 @@ use quorate_io::proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
-use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY};
+use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY, RELEASE_KEY};
+use quorate_io::version;
 use quorate_types::MemberId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
@@ -58,6 +59,11 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
             .filter(|_| request.metadata().contains_key(MOVE_STATUS_KEY));
         if let Some(status) = mover.and_then(|it| it.status()) {
             response.metadata_mut().insert_bin(MOVE_STATUS_KEY, MetadataValue::from_bytes(&status));
+        }
+        if request.metadata().contains_key(RELEASE_KEY) {
+            response
+                .metadata_mut()
+                .insert(RELEASE_KEY, MetadataValue::from_static(version::NUMBER));
         }
         Ok(response)
     }

@@ -16,6 +16,7 @@ mod paper;
 mod problems;
 mod protection;
 mod quorum;
+mod releases;
 mod rollout;
 mod simulated;
 mod stalls;
