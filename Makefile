@@ -34,8 +34,9 @@ stages = sh scripts/stages.sh
 ROUNDS ?= 25
 REPEATS ?= 5
 SECONDS ?= 600
-# The former releases.
+# The release before this one, which it runs beside, and those that it refuses to run beside.
 FORMER ?= 42450b37
+TOO_OLD ?= d93a304
 
 help:
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
@@ -216,7 +217,7 @@ torture-scenarios: prepare
 	$(nextest) $(programs) --profile torture --run-ignored all -E 'binary(scenarios)' --stress-count $(REPEATS)
 
 upgrade: prepare
-	@sh scripts/list-skips.sh sh scripts/upgrade.sh $(FORMER)
+	@sh scripts/list-skips.sh sh scripts/upgrade.sh $(FORMER) $(TOO_OLD)
 
 deny: prepare-build
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny

@@ -2,7 +2,7 @@
 # Runs every test that there is, in parts: release-check.sh [PART...]
 #
 # A part that fails does not stop the others. One that has passed is not run again for the same
-# sources, user, ROUNDS, REPEATS and FORMER, so an interrupted check resumes.
+# sources, user, ROUNDS, REPEATS, FORMER and TOO_OLD, so an interrupted check resumes.
 set -eu
 cd "$(dirname "$0")/.."
 all="deny verify new-seeds upgrade deep-walk torture-nodes torture-hosts torture-scenarios e2e-embedded e2e-etcd oldest-kubernetes kubeadm clients robustness monitoring stores fuzz measure"
@@ -40,7 +40,7 @@ esac
 
 tree=$(git rev-parse 'HEAD^{tree}')
 key=$({
-    echo "$tree $(id -u) ${ROUNDS:-} ${REPEATS:-} ${FORMER:-}"
+    echo "$tree $(id -u) ${ROUNDS:-} ${REPEATS:-} ${FORMER:-} ${TOO_OLD:-}"
     git diff --no-ext-diff --binary HEAD
     git ls-files --others --exclude-standard | git hash-object --stdin-paths
 } | sha256sum | cut -c1-12)

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Checks that this release still has all that former ones offered, and upgrades their clusters under
-# load, by hand and through the operator: upgrade.sh COMMIT...
+# Checks that this release still has all that the one before it offered, and upgrades a cluster of that one
+# under load, by hand and through the operator. Then checks that it changes nothing beside older releases:
+# upgrade.sh FORMER-COMMIT [TOO-OLD-COMMIT...]
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -13,12 +14,22 @@ QUORATE_ETCD_DIRS=$later cargo test --locked --test scenarios -- --ignored --noc
 QUORATE_E2E_ETCD_RELEASES="3.5.37 3.6.18" sh scripts/e2e-testbed.sh --if-possible --ignored etcd_3_5
 
 cargo test --locked --test torture --no-run
+QUORATE_FORMER=$(sh scripts/build-former.sh "$1")
+export QUORATE_FORMER
+sh scripts/compare-release.sh "$1" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
+cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
+cargo test --locked --test node -- --ignored extract::a_former_release
+cargo test --locked --test scenarios -- --ignored former_release
+cargo test --locked --test hosts -- --ignored former_release
+sh scripts/e2e-testbed.sh --if-possible --ignored former_release
+
+shift
 for commit; do
-    QUORATE_FORMER=$(sh scripts/build-former.sh "$commit")
-    export QUORATE_FORMER
-    sh scripts/compare-release.sh "$commit" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
-    cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
-    cargo test --locked --test node -- --ignored extract::a_former_release
-    cargo test --locked --test hosts -- --ignored former_release
-    sh scripts/e2e-testbed.sh --if-possible --ignored former_release
+    QUORATE_TOO_OLD=$(sh scripts/build-former.sh "$commit")
+    export QUORATE_TOO_OLD
+    cargo test --locked --test scenarios -- --ignored too_old_release
+    # Clusters on several hosts came with this commit.
+    if git merge-base --is-ancestor 49cc1bd "$commit"; then
+        cargo test --locked --test hosts -- --ignored too_old_release
+    fi
 done

@@ -37,6 +37,8 @@ on_embedded![
     hosts_of_the_former_release_are_upgraded_one_after_the_other,
     #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
     one_machine_of_the_former_release_stays_open_to_its_clients,
+    #[ignore = "needs the program of a release before that in QUORATE_TOO_OLD: `make upgrade`"]
+    an_agent_among_hosts_of_a_too_old_release_restarts_nothing,
 ];
 
 on_etcd![
@@ -296,6 +298,35 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
 
         last.install(&file);
         lab.replaced(&ids, &[last]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+fn an_agent_among_hosts_of_a_too_old_release_restarts_nothing(engine: Engine) {
+    in_lab(engine, |lab| {
+        let program = lab.dir.join("quorate");
+        replace(&program, std::env::var_os("QUORATE_TOO_OLD").expect("QUORATE_TOO_OLD"));
+        lab.edit(|spec| spec.rollout.clear());
+        let file = lab.yaml().replace(PLAIN_TEXT, "");
+        for host in lab.three() {
+            host.install(&file);
+        }
+        wait_for("three voters", || lab.ready_voters());
+        let ids = lab.ids();
+        let nodes = lab.three().map(Host::node);
+        let writer = lab.writer();
+
+        // In the end, only the members are too old.
+        replace(&program, quorate_testkit::quorate_binary());
+        for host in lab.three() {
+            host.stop_agent();
+            host.start_agent(&[]);
+            host.reports("the refusal", |status| status.mentions("install Quorate 0.4"));
+        }
+        sleep(A_WHILE);
+
+        assert_eq!(lab.three().map(Host::node), nodes);
+        assert_eq!(lab.ids(), ids);
         lab.verify(writer).none_failed();
     });
 }

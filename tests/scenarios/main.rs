@@ -27,6 +27,7 @@ mod observation;
 mod quorum_loss;
 mod reconciler;
 mod refusals;
+mod releases;
 mod remedies;
 mod spec_changes;
 mod tls;

@@ -33,12 +33,33 @@ pub mod yaml;
 
 pub use defaults::Defaults;
 pub use fault::{Fault, FixedBy};
-pub use node::{AVOIDS_V2_VARIABLE, DataOwner, Disk, EtcdFindings, Exit, ExitKind, LogEnd, NodeLog, NodePhase, NodeReport, V2Api, Vote, deserialize_exit};
-pub use observed::{CallRefusal, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process, ReadResult, RefusalKind};
-pub use quorate_types::{ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList, NodeName, NotAMember, Role, Timestamp, added_member_id, format_duration_nanos, founding_cluster_id, founding_member_id, parse_duration_nanos, quorum, root_cause, text, with_causes, with_root_cause};
+pub use node::{
+    AVOIDS_V2_VARIABLE, DataOwner, Disk, EtcdFindings, Exit, ExitKind, LogEnd, NodeLog, NodePhase,
+    NodeReport, V2Api, Vote, deserialize_exit,
+};
+pub use observed::{
+    CallRefusal, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process, ReadResult,
+    RefusalKind,
+};
+pub use quorate_types::{
+    ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList,
+    NodeName, NotAMember, Role, Timestamp, added_member_id, format_duration_nanos,
+    founding_cluster_id, founding_member_id, parse_duration_nanos, quorum, root_cause, text,
+    with_causes, with_root_cause,
+};
 pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, ReplaceRequest};
 pub use release::{EngineRelease, MemberRelease, ObservedReleases, Release};
-pub use setting::{ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting, is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting};
-pub use upkeep::{Alarm, CompactWhenFull, CompactionPolicy, CompactionProgress, DailyWindow, DataVolume, FULL_VOLUMES_ID, HashVerdict, KUBERNETES_KEY, ObservedCompaction, ObservedStore, ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes};
+pub use setting::{
+    ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
+    is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
+};
+pub use upkeep::{
+    Alarm, CompactWhenFull, CompactionPolicy, CompactionProgress, DailyWindow, DataVolume,
+    FULL_VOLUMES_ID, HashVerdict, KUBERNETES_KEY, ObservedCompaction, ObservedStore,
+    ObservedUpkeep, UpkeepPolicy, scratch_reserve_bytes,
+};
 pub use version::{EtcdRelease, EtcdVersion};
-pub use wanted::{BackupMode, Delays, EngineOptions, RemediationLimits, RolloutPolicy, Wanted, WantedNode, is_loopback_url};
+pub use wanted::{
+    BackupMode, Delays, EngineOptions, RemediationLimits, RolloutPolicy, Wanted, WantedNode,
+    is_loopback_url,
+};

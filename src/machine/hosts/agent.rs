@@ -10,13 +10,12 @@ use quorate_agent::port::AGENT_PORT;
 use quorate_client::round_trip;
 use quorate_cluster::{MemberId, NodeName, Process, ReadResult, Timestamp, with_causes};
 use quorate_home::{HomeLock, NodeHome, User};
-use quorate_io::version;
 use quorate_io::clock::Clock;
+use quorate_io::version;
 use quorate_plan::hold_for_old_releases;
 use quorate_plan::report::Platform;
 use quorate_reconcile::metrics::Metrics;
 
-use crate::machine::nodes::{Engine, LocalNodes, change_trial};
 use super::HostError;
 use super::adoption::adopt::AdoptionCheck;
 use super::files::{ApplyRequest, HostFile, Mark};
@@ -29,6 +28,7 @@ use super::pages::page::{AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT, Un
 use super::pages::server::HostServer;
 use super::services::Services;
 use super::spec::{HostSpec, Proposal};
+use crate::machine::nodes::{Engine, LocalNodes, change_trial};
 
 /// How often `host.json` is written at most while only log indexes change and a quorum answers.
 const INDEX_WRITE_INTERVAL_MS: u64 = 3_000;

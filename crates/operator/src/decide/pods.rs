@@ -76,7 +76,8 @@ pub(crate) fn is_pod_obsolete(
         return false;
     }
     let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
-    let is_outdated = annotation(DIGEST_ANNOTATION) != Some(&ObjectBuilder::of(cluster).pod_digest(config))
+    let is_outdated = annotation(DIGEST_ANNOTATION)
+        != Some(&ObjectBuilder::of(cluster).pod_digest(config))
         || cluster
             .object
             .spec

@@ -11,12 +11,16 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use quorate_client::{ClientError, Status, TimeLimit};
-use quorate_cluster::{CallRefusal, NodeName, Process, RefusalKind, quorum};
 use quorate_cluster::tls::with_scheme;
+use quorate_cluster::{CallRefusal, NodeName, Process, RefusalKind, quorum};
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 use serde::{Deserialize, Serialize};
 
+use super::Reader;
+use super::machines::{MachineFindings, find_unreachable_volumes};
+use super::state_pages::read_state_pages;
+use super::traffic::read_traffic;
 use crate::cluster::Cluster;
 use crate::decide::chores;
 use crate::error::PodsError;
@@ -26,10 +30,6 @@ use crate::readings::RawObservation;
 use crate::readings::future_times::{date_metadata, date_pod};
 use crate::readings::interpret::{self, PodState, client_port, pod_address};
 use crate::readings::state_pages::StatePages;
-use super::Reader;
-use super::machines::{MachineFindings, find_unreachable_volumes};
-use super::state_pages::read_state_pages;
-use super::traffic::read_traffic;
 
 /// The pods and the volume claims of a cluster, by name.
 #[derive(Debug, Serialize, Deserialize)]

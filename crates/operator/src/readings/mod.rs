@@ -13,7 +13,9 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use quorate_client::Status;
 use quorate_cluster::spec::quantity_bytes;
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{ObservedReleases, Member, MemberId, MemberList, NodeName, NodeReport, ReadResult, Timestamp};
+use quorate_cluster::{
+    Member, MemberId, MemberList, NodeName, NodeReport, ObservedReleases, ReadResult, Timestamp,
+};
 
 use self::interpret::PodState;
 use self::state_pages::StatePages;

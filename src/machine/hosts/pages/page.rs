@@ -9,11 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_cluster::{DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId, LedgerReason, MemberId, NodeName, Process};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::rollout::Program;
 use quorate_cluster::tls::{TlsFault, TlsReport, with_scheme};
+use quorate_cluster::{
+    DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId,
+    LedgerReason, MemberId, NodeName, Process,
+};
 use quorate_home::ServiceState;
 use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
