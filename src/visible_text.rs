@@ -16,6 +16,7 @@ pub(crate) fn escape(name: &[u8]) -> String {
             let _ = write!(text, "\\x{byte:02x}");
         }
     };
+
     for chunk in name.utf8_chunks() {
         for letter in chunk.valid().chars() {
             // Rust escapes what is not printable, such as the marks that reverse the direction of text.
@@ -37,7 +38,9 @@ pub(crate) fn escape(name: &[u8]) -> String {
 /// Reads a prefix as a person has typed it, or has copied it from a report.
 pub(crate) fn parse_prefix(mut text: &[u8]) -> Result<Vec<u8>, String> {
     let invalid = || r"write a backslash as \\, and any byte as \xNN, such as \x00".to_owned();
-    let digit = |it: &u8| char::from(*it).to_digit(16).and_then(|it| u8::try_from(it).ok());
+    let digit =
+        |byte: &u8| char::from(*byte).to_digit(16).and_then(|value| u8::try_from(value).ok());
+
     let mut prefix = Vec::new();
     loop {
         let (byte, rest) = match text {
@@ -53,6 +56,7 @@ pub(crate) fn parse_prefix(mut text: &[u8]) -> Result<Vec<u8>, String> {
         prefix.push(byte);
         text = rest;
     }
+
     if prefix.len() > MAX_PREFIX_BYTES {
         return Err(format!("it is longer than {MAX_PREFIX_BYTES} bytes; give only its beginning"));
     }
@@ -77,9 +81,11 @@ mod tests {
     fn an_escaped_name_is_one_visible_word_and_is_read_back_as_a_prefix() {
         let name = ["/größe/日本 \"a\"\\\n\u{1b}[2J\u{9b}\u{202e}".as_bytes(), b"\xff"].concat();
         assert_eq!(escape(&name), r#"/größe/日本\x20"a"\\\x0a\x1b[2J\xc2\x9b\xe2\x80\xae\xff"#);
+
         for name in [name, (0..=255).collect()] {
             assert_eq!(parse_prefix(escape(&name).as_bytes()), Ok(name));
         }
+
         for wrong in [r"a\", r"\n", r"\x1", r"\x+1", &"a".repeat(MAX_PREFIX_BYTES + 1)] {
             assert!(parse_prefix(wrong.as_bytes()).is_err(), "{wrong}");
         }

@@ -39,7 +39,9 @@ pub(crate) fn write_secret_file(path: &Path, text: &str, existing: Existing) -> 
 pub(crate) fn hide_from_git(path: &Path) -> io::Result<()> {
     let mut pattern = String::from("/");
     for character in path.file_name().unwrap_or_default().to_string_lossy().chars() {
-        pattern.extend("\\*?[".contains(character).then_some('\\'));
+        if "\\*?[".contains(character) {
+            pattern.push('\\');
+        }
         pattern.push(if character == '\n' { '?' } else { character });
     }
     pattern.push('*');
@@ -75,7 +77,8 @@ mod tests {
     #[test]
     fn a_secret_is_private_ignored_once_and_replaced_only_on_request() {
         let dir = tempfile::tempdir().unwrap();
-        let (key, ignore_file) = (dir.path().join("a[1].key"), dir.path().join(IGNORE_FILE));
+        let key = dir.path().join("a[1].key");
+        let ignore_file = dir.path().join(IGNORE_FILE);
         fs::write(&ignore_file, "/target").unwrap();
 
         write_secret_file(&key, "first", Existing::Keep).unwrap();
@@ -93,7 +96,8 @@ mod tests {
     #[test]
     fn no_secret_is_written_that_git_would_stage() {
         let dir = tempfile::tempdir().unwrap();
-        let (key, elsewhere) = (dir.path().join("key"), dir.path().join("elsewhere"));
+        let key = dir.path().join("key");
+        let elsewhere = dir.path().join("elsewhere");
         symlink(&elsewhere, dir.path().join(IGNORE_FILE)).unwrap();
 
         let refusal = write_secret_file(&key, "secret", Existing::Keep).unwrap_err();

@@ -14,7 +14,7 @@ use quorate_agent::run::{Agent, Emit, End, Event, LastStatus, OwnState, Run, wri
 use quorate_agent::{BadInput, RunError};
 use quorate_client::{Client, TimeLimit};
 use quorate_cluster::backup::job::ClusterName;
-use quorate_cluster::spec::{ClusterSpec, EtcdCluster, check_same_cluster};
+use quorate_cluster::spec::{BackupSpec, ClusterSpec, EtcdCluster, check_same_cluster};
 use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
@@ -54,12 +54,12 @@ pub(crate) async fn run(
 ) -> Result<End, RunError> {
     let signals = StopSignals::new()?;
     let bytes = cluster_file::read_file(file);
+    let checked = match &bytes {
+        Ok(bytes) => check_file(home, file, bytes.clone(), None),
+        Err(BadInput(why)) => Err(BadInput(why.clone()).into()),
+    };
     // A file that was broken meanwhile must not end the backups at the next boot.
-    let (Successor { spec, kept_sections }, file_problem) = match bytes
-        .as_ref()
-        .map_err(|it| BadInput(it.0.clone()).into())
-        .and_then(|bytes| check_file(home, file, bytes.clone(), None))
-    {
+    let (Successor { spec, kept_sections }, file_problem) = match checked {
         Ok(successor) => (successor, None),
         Err(error) if is_care_home(home) => {
             // Without a copy, only the file can be mended, so its error is the one to show.
@@ -68,8 +68,10 @@ pub(crate) async fn run(
         }
         Err(error) => return Err(error),
     };
+
     home.create()?;
-    let (home, name) = (home.lock()?, spec.metadata.name.clone());
+    let home = home.lock()?;
+    let name = spec.metadata.name.clone();
     // This file comes first, because it says that no member is ever run from this home.
     if !is_care_home(&home) {
         last_spec::write_spec(&home, &spec)?;
@@ -79,13 +81,15 @@ pub(crate) async fn run(
         home.write_record(&RecordFile::new(&name, spec.token()))?;
     }
     last_spec::write_spec(&home, &spec)?;
-    let wanted = spec.resolve_external().map_err(|it| BadInput(it.to_string()))?;
-    write_home_hint(&home, true, &wanted, &mut |it| emit(Event::Finding(it)));
+
+    let wanted = spec.resolve_external().map_err(|error| BadInput(error.to_string()))?;
+    write_home_hint(&home, true, &wanted, &mut |finding| emit(Event::Finding(finding)));
     emit(Event::Progress(&format!("{name}: external members, home {}", home.dir().display())));
 
     let watched = Some((file, bytes.unwrap_or_default()));
     let mut run = Run::new(&name, &home, None, watched, metrics_address, emit)?;
     run.set_file_problem(file_problem);
+
     let mut agent = CareAgent {
         spec,
         kept_sections,
@@ -113,6 +117,7 @@ fn check_file(
     BackupKey::use_in_place(&mut spec.spec, path);
     let in_file = |error| SpecSource::spec_error(Some(SpecSource { path, text: &text }), error);
     let dir = home.dir().display();
+
     if spec.spec.external.is_none() {
         let fix = "to have Quorate run the members, use `quorate install` with this file";
         return Err(BadInput(format!(
@@ -122,6 +127,7 @@ fn check_file(
         .into());
     }
     spec.resolve_external().map_err(in_file)?;
+
     if let Some(record) = home.read_record()? {
         if !is_care_home(home) {
             return Err(BadInput(format!(
@@ -168,18 +174,24 @@ impl CareAgent {
     fn connect(&mut self) -> Result<(), BadInput> {
         let now = Clock.steady_now();
         match &mut self.connection {
-            Some(it) if it.is_refused && now.since(it.loaded_at) >= REFUSED_RELOAD_INTERVAL_MS => {}
-            Some(it) => {
-                if now.since(it.loaded_at) >= RELOAD_INTERVAL_MS {
-                    it.loaded_at = now;
-                    let of_page = it.observer.agents.iter().filter_map(|it| it.tls.as_ref());
+            Some(connection)
+                if connection.is_refused
+                    && now.since(connection.loaded_at) >= REFUSED_RELOAD_INTERVAL_MS => {}
+            Some(connection) => {
+                if now.since(connection.loaded_at) >= RELOAD_INTERVAL_MS {
+                    connection.loaded_at = now;
+                    let observer = &connection.observer;
+                    let of_page = observer.agents.iter().filter_map(|agents| agents.tls.as_ref());
                     // Files that cannot be read leave the former ones in use, whose end is reported.
-                    of_page.chain([&it.observer.endpoints.tls]).for_each(|it| drop(it.reload()));
+                    for tls in of_page.chain([&observer.endpoints.tls]) {
+                        drop(tls.reload());
+                    }
                 }
                 return Ok(());
             }
             None => {}
         }
+
         let mut observer = Observer::of_spec(&self.spec, &self.home)?;
         observer.purpose = Purpose::Agent;
         self.database_sync =
@@ -205,14 +217,15 @@ impl Agent for CareAgent {
             check_file(&self.home, path, bytes, Some(&self.spec.spec))?;
         if spec != self.spec {
             // This is no `BadInput`, so that the same spec is tried again once its files are there.
-            let observer =
-                Observer::of_spec(&spec, &self.home).map_err(|it| RunError::Other(it.into()))?;
+            let observer = Observer::of_spec(&spec, &self.home)
+                .map_err(|error| RunError::Other(error.into()))?;
             last_spec::write_spec(&self.home, &spec)?;
             (run.emit)(Event::Progress("the file has changed; following it"));
+
             match &mut self.connection {
                 // What is remembered spaces the defragmentations, so it stays while the members do.
-                Some(it) if spec.spec.external == self.spec.spec.external => {
-                    it.observer.wanted.upkeep = observer.wanted.upkeep;
+                Some(connection) if spec.spec.external == self.spec.spec.external => {
+                    connection.observer.wanted.upkeep = observer.wanted.upkeep;
                 }
                 connection => *connection = None,
             }
@@ -223,7 +236,8 @@ impl Agent for CareAgent {
     }
 
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
-        self.connect().map_err(|it| RunError::Other(it.into()))?;
+        self.connect().map_err(|error| RunError::Other(error.into()))?;
+
         let CareAgent {
             spec,
             kept_sections,
@@ -238,7 +252,9 @@ impl Agent for CareAgent {
         let Some(Connection { observer, client, is_refused, .. }) = connection else {
             return Err(RunError::Other("the agent is not connected".into()));
         };
-        let (metrics, file_problem) = (run.metrics(), run.file_problem());
+        let metrics = run.metrics();
+        let file_problem = run.file_problem();
+
         let mut turn = CareTurn {
             spec: &spec.spec,
             kept_sections,
@@ -266,8 +282,10 @@ impl Agent for CareAgent {
         let written = run.write_state(Some(&turn), &state);
         run.report_turn(&turn, &self.spec.spec, &self.statuses, &state);
         run.note_write(written, &mut self.failures);
+
         let has_acted = !turn.step.is_passive() && turn.outcome == Outcome::Done;
-        let does_upkeep = self.connection.as_ref().is_some_and(|it| it.observer.does_upkeep());
+        let does_upkeep =
+            self.connection.as_ref().is_some_and(|connection| connection.observer.does_upkeep());
         let is_filling =
             does_upkeep && turn.step == Step::Done && turn.seen.upkeep.compaction.is_imminent;
         if has_acted || is_filling { BUSY_PAUSE } else { IDLE_PAUSE }
@@ -316,14 +334,17 @@ impl Executor for CareTurn<'_> {
     }
 
     fn members(&mut self, seen: &Observation) -> Members<'_> {
-        let answering =
-            seen.facts.external.members.iter().filter(|it| it.1.contact == Contact::Answers);
-        let client_urls: BTreeMap<_, _> =
-            answering.filter_map(|(node, it)| Some((node.clone(), it.url.clone()?))).collect();
-        let with_leader = client_urls.iter().filter(|it| seen.observed.stores.contains_key(it.0));
+        let members = seen.facts.external.members.iter();
+        let answering = members.filter(|(_, member)| member.contact == Contact::Answers);
+        let client_urls: BTreeMap<_, _> = answering
+            .filter_map(|(node, member)| Some((node.clone(), member.url.clone()?)))
+            .collect();
+        let with_leader =
+            client_urls.iter().filter(|(node, _)| seen.observed.stores.contains_key(*node));
+
         Members {
             client: self.client,
-            endpoints: with_leader.map(|it| it.1.clone()).collect(),
+            endpoints: with_leader.map(|(_, url)| url.clone()).collect(),
             client_urls,
             lease: None,
             history: &mut self.observer.history,
@@ -336,7 +357,8 @@ impl Executor for CareTurn<'_> {
 
     async fn begin(&mut self) -> Result<Observation, RunError> {
         let seen = self.observe().await?;
-        if let Some(agents) = self.observer.agents.as_ref().filter(|_| !self.server.port.is_open())
+        if let Some(agents) = &self.observer.agents
+            && !self.server.port.is_open()
         {
             // `publish` tries again, and reports the error.
             drop(self.server.follow(agents, &self.observer.this_host, &self.metrics).await);
@@ -363,30 +385,35 @@ impl Executor for CareTurn<'_> {
     }
 
     async fn run_backup_job(&mut self, seen: &Observation) -> Result<(), RunError> {
-        let (members, others) = (&seen.facts.external.members, &seen.facts.external.other_clusters);
-        // The job refuses endpoints that are of different clusters.
-        let urls =
-            members.values().filter_map(|it| it.url.clone()).filter(|it| !others.contains_key(it));
-        let urls: Vec<_> =
-            if members.is_empty() { self.observer.endpoints.urls.clone() } else { urls.collect() };
+        let members = &seen.facts.external.members;
+        let other_clusters = &seen.facts.external.other_clusters;
+        let urls: Vec<_> = if members.is_empty() {
+            self.observer.endpoints.urls.clone()
+        } else {
+            // The job refuses endpoints that are of different clusters.
+            let urls = members.values().filter_map(|member| member.url.clone());
+            urls.filter(|url| !other_clusters.contains_key(url)).collect()
+        };
+
         let is_elsewhere =
-            seen.pages.values().any(|it| it.backup.as_ref().is_some_and(|it| it.ready));
-        let works_here = self.observer.own_backup.as_ref().is_some_and(|it| it.ready);
+            seen.pages.values().any(|page| page.backup.as_ref().is_some_and(|status| status.ready));
+        let works_here = self.observer.own_backup.as_ref().is_some_and(|status| status.ready);
         // A directory may be another one on each host. A bucket is the same, and needs only one job.
-        let backup = self
-            .spec
-            .backup
-            .as_ref()
-            .filter(|it| it.store.path.is_some() || works_here || !is_elsewhere);
+        let is_needed_here =
+            |backup: &&BackupSpec| backup.store.path.is_some() || works_here || !is_elsewhere;
+        let backup = self.spec.backup.as_ref().filter(is_needed_here);
         let command = backup
             .zip(self.spec.external.as_ref())
             .map(|(backup, external)| backup_job_command(self.home, backup, external))
             .map(|job| job.with_cluster_name(&ClusterName::without_namespace(&self.wanted().name)));
+
         if self.spec.backup.is_some() {
             self.backup_job.write_endpoints(&urls)?;
         }
         let own = self.backup_job.keep_running(backup.zip(command), &urls, true).await;
-        self.observer.own_backup = own.filter(|_| !(self.backup_job.is_standby() && is_elsewhere));
+
+        let is_left_to_other = self.backup_job.is_standby() && is_elsewhere;
+        self.observer.own_backup = if is_left_to_other { None } else { own };
         Ok(self.home.update_status(self.observer.own_backup.as_ref())?)
     }
 
@@ -398,8 +425,8 @@ impl Executor for CareTurn<'_> {
             of_reconciler: self.failures.problems(),
             ..seen.facts.clone()
         };
-        if let report::Platform::External(it) = &mut facts.platform {
-            it.agent = Some(self.home.paths());
+        if let report::Platform::External(external) = &mut facts.platform {
+            external.agent = Some(self.home.paths());
         }
         facts
     }
@@ -413,7 +440,7 @@ impl Executor for CareTurn<'_> {
         let Observer { roster, this_host, agents, own_backup, endpoints, .. } = &*self.observer;
         if let Some(agents) = agents {
             let page = CarePage {
-                cluster: roster.list.as_ref().map(|it| it.cluster),
+                cluster: roster.list.as_ref().map(|list| list.cluster),
                 member: this_host.member,
                 volume: None,
                 does_upkeep: this_host.does_upkeep,
@@ -424,9 +451,10 @@ impl Executor for CareTurn<'_> {
             let served = self.server.follow(agents, this_host, &self.metrics).await;
             self.failures.note(PAGE, served.map_err(RunError::from));
         }
+
         *self.statuses = seen.statuses;
         // The leader is left out, so that an election writes nothing to a disk that etcd may share.
-        let list = roster.list.clone().map(|it| MemberList { leader: None, ..it });
+        let list = roster.list.clone().map(|list| MemberList { leader: None, ..list });
         Ok(self.home.update_status(Some(&LastMembers { list }))?)
     }
 }

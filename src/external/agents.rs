@@ -54,7 +54,8 @@ pub(super) struct ThisHost {
 }
 
 fn host_of_member(member: &Member) -> Option<String> {
-    Some(host_of(member.peer_urls.first()?)?.trim_matches(['[', ']']).to_owned())
+    let host = host_of(member.peer_urls.first()?)?;
+    Some(host.trim_matches(['[', ']']).to_owned())
 }
 
 pub(super) fn measure(data_dir: &Path) -> Option<DataVolume> {
@@ -68,27 +69,35 @@ impl ThisHost {
         data_dir: Option<&Path>,
         upkeep_address: Option<&str>,
     ) -> ThisHost {
-        let members = || list.iter().flat_map(|it| &it.members);
-        let local: Vec<_> =
-            members().filter(|it| host_of_member(it).is_some_and(|it| is_local(&it))).collect();
+        let members = || list.iter().flat_map(|list| &list.members);
+        let local: Vec<_> = members()
+            .filter(|member| host_of_member(member).is_some_and(|host| is_local(&host)))
+            .collect();
         let own = data_dir.and_then(|dir| match (wal::read_ids(dir), &local[..]) {
-            (Ok(Some(ids)), _) => members().find(|it| {
-                list.is_some_and(|list| (list.cluster, it.id) == (ids.cluster, ids.member))
+            (Ok(Some(ids)), _) => members().find(|member| {
+                list.is_some_and(|list| (list.cluster, member.id) == (ids.cluster, ids.member))
             }),
             // Quorate's engine has another log, and etcd's may be in a --wal-dir.
             (_, [only]) if dir.join("member").is_dir() => Some(*only),
             _ => None,
         });
+
         // Several members may run on one machine, each with an agent at its own address.
         let mut addresses: BTreeSet<_> =
-            own.map_or(local, |it| vec![it]).into_iter().filter_map(host_of_member).collect();
+            own.map_or(local, |own| vec![own]).into_iter().filter_map(host_of_member).collect();
+
         let is_of_other = |address: &str| {
             !addresses.contains(address)
-                && members().any(|it| host_of_member(it).as_deref() == Some(address))
+                && members().any(|member| host_of_member(member).as_deref() == Some(address))
         };
-        let upkeep_address = upkeep_address.filter(|it| is_local(it) && !is_of_other(it));
+        let upkeep_address =
+            upkeep_address.filter(|address| is_local(address) && !is_of_other(address));
         addresses.extend(upkeep_address.map(str::to_owned));
-        ThisHost { member: own.map(|it| it.id), addresses, does_upkeep: upkeep_address.is_some() }
+        ThisHost {
+            member: own.map(|member| member.id),
+            addresses,
+            does_upkeep: upkeep_address.is_some(),
+        }
     }
 }
 
@@ -110,8 +119,9 @@ impl OtherAgents {
             ("agentCertFile", spec.agent_cert_file.as_ref()),
             ("agentKeyFile", spec.agent_key_file.as_ref()),
         );
-        let tls = pair.map(|it| load_tls(spec, Some(it))).transpose()?;
+        let tls = pair.map(|pair| load_tls(spec, Some(pair))).transpose()?;
         let client = PeerClient::new(tls.clone().unwrap_or_default()).keeping_connections();
+
         Ok(OtherAgents {
             upkeep_address: spec.upkeep_address.clone(),
             port: spec.agent_port.unwrap_or(AGENT_PORT),
@@ -133,7 +143,8 @@ impl OtherAgents {
         let (Some(client), Some(list)) = (&self.client, list) else { return BTreeMap::new() };
         let hosts =
             list.members.iter().filter_map(host_of_member).chain([self.upkeep_address.clone()]);
-        let hosts: BTreeSet<_> = hosts.filter(|it| !this_host.addresses.contains(it)).collect();
+        let hosts: BTreeSet<_> = hosts.filter(|host| !this_host.addresses.contains(host)).collect();
+
         let pages = hosts.into_iter().map(async |host| {
             let url = page_url(self.tls.is_some(), &host, self.port, PAGE_PATH);
             let answer = client.http_get(&url, TimeLimit::Answer).await.ok()?;

@@ -9,6 +9,7 @@ use quorate_agent::home::{care_home, host_home, is_host_home};
 use quorate_agent::install::{self, Change, TEXT_MODE};
 use quorate_agent::paths::{CLUSTER_FILE, HOST_HOMES_DIR};
 use quorate_agent::{BadInput, RunError};
+use quorate_cluster::ReadResult;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
 use quorate_io::sockets::{check_free, describe_listen_error, find_listening_process};
 
@@ -32,10 +33,12 @@ pub(crate) async fn check_host(
 
     let mut observer = Observer::of_spec(cluster, &home)?;
     let seen = Box::pin(observer.observe()).await;
-    let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok().map(|it| it.spec);
+
+    let installed =
+        cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok().map(|file| file.spec);
     // The agent of members that Quorate runs would be replaced, and nothing would repair them any more.
     if let Some(other) = installed
-        .filter(|it| it.spec.external.is_none() || it.metadata.name != cluster.metadata.name)
+        && (other.spec.external.is_none() || other.metadata.name != cluster.metadata.name)
     {
         let name = other.metadata.name;
         let runs_members = is_host_home(&host_home(&name));
@@ -47,38 +50,45 @@ pub(crate) async fn check_host(
         ))
         .into());
     }
+
     let pinned = observer.roster.pinned;
     match &seen.observed.members {
-        quorate_cluster::ReadResult::Known(list) if Some(list.cluster) == pinned => {}
-        quorate_cluster::ReadResult::Known(list) => findings.push(Finding::Error(format!(
+ReadResult::Known(list) if Some(list.cluster) == pinned => {}
+ReadResult::Known(list) => findings.push(Finding::Error(format!(
             "spec.external.clusterId: the endpoints belong to the cluster {}; correct the one or the other",
             list.cluster
         ))),
-        quorate_cluster::ReadResult::Refused(why) => findings.push(Finding::Error(format!(
+ReadResult::Refused(why) => findings.push(Finding::Error(format!(
             "spec.external: {why}; correct its certificates or its password"
         ))),
-        quorate_cluster::ReadResult::Unknown(why) => findings.push(Finding::Warning(format!(
+ReadResult::Unknown(why) => findings.push(Finding::Warning(format!(
             "spec.external.endpoints: {why}; the agent waits for a quorum"
         ))),
     }
+
     if let Some(agents) = &observer.agents {
         let own_pid = install::service::agent_pid();
         for address in agents.sockets(&observer.this_host) {
-            let is_own = || find_listening_process(address).is_some_and(|it| Some(it.0) == own_pid);
-            if let Some(error) = check_free(address).err().filter(|_| !is_own()) {
+            let is_own =
+                || find_listening_process(address).is_some_and(|(pid, _)| Some(pid) == own_pid);
+            if let Err(error) = check_free(address)
+                && !is_own()
+            {
                 findings.push(Finding::Error(format!(
                     "spec.external.agentPort: {}",
                     describe_listen_error(address, &error)
                 )));
             }
         }
+
         let address = &agents.upkeep_address;
-        if !observer.does_upkeep() && !seen.pages.values().any(|it| it.does_upkeep) {
+        if !observer.does_upkeep() && !seen.pages.values().any(|page| page.does_upkeep) {
             findings.push(Finding::Note(format!(
                 "the upkeep is done by the agent at {address}, so install one there too"
             )));
         }
     }
+
     if observer.this_host.member.is_none() && seen.observed.members.known().is_some() {
         findings.push(Finding::Note(
             "spec.external.dataDir has no member's data on this host, so this agent measures no disk for a \
@@ -86,6 +96,7 @@ pub(crate) async fn check_host(
                 .to_owned(),
         ));
     }
+
     findings.extend(install::check_secrets(&cluster.spec).await);
     Ok(findings)
 }
@@ -94,14 +105,17 @@ pub(crate) async fn check_host(
 /// spec's agent takes that one's place, which would otherwise end the backups without a word.
 pub(crate) fn carry_over(spec: &mut ClusterSpec) {
     if let Some(former) = install::read_installed_care_spec() {
-        (spec.backup, spec.maintenance) = (former.backup, former.maintenance);
+        spec.backup = former.backup;
+        spec.maintenance = former.maintenance;
     }
 }
 
 /// The changes that install the agent, whose file has this text.
 pub(crate) fn plan_changes(text: &str) -> Result<Vec<Change>, RunError> {
-    let homes_dir = Some(Path::new(HOST_HOMES_DIR)).filter(|it| !it.is_dir());
-    let mut changes = Vec::from_iter(homes_dir.map(|it| Change::CreateDir(it.to_owned())));
+    let mut changes = Vec::new();
+    if !Path::new(HOST_HOMES_DIR).is_dir() {
+        changes.push(Change::CreateDir(HOST_HOMES_DIR.into()));
+    }
     changes.extend(Change::write(CLUSTER_FILE, text, TEXT_MODE));
     install::add_program_and_unit(changes)
 }

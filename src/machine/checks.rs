@@ -21,10 +21,10 @@ use crate::machine::nodes::existing_member::find_existing_member;
 /// home.
 pub(crate) fn choose_engine(
     home: &ClusterHome,
-    requested: Option<&std::path::Path>,
+    requested: Option<&Path>,
 ) -> Result<Engine, RunError> {
-    let last_engine = || home.last_invocation().and_then(|it| it.engine);
-    let engine = requested.map(std::borrow::ToOwned::to_owned).or_else(last_engine);
+    let last_engine = || home.last_invocation().and_then(|invocation| invocation.engine);
+    let engine = requested.map(Path::to_owned).or_else(last_engine);
     Ok(Engine::find(engine.as_deref())?)
 }
 
@@ -35,11 +35,12 @@ pub(crate) fn check_engine_of_data(engine: &Engine, home: &ClusterHome) -> Resul
         Engine::Embedded => EngineKind::Embedded,
         Engine::Upstream(_) => EngineKind::Upstream,
     };
+
     for node in home.nodes()? {
         // Damaged data is not reported here, because the other nodes can start without this one.
         // The node itself reports the damage when it starts.
-        let actual = home.node_home(&node).log_ids().ok().flatten().map(|it| it.engine);
-        if actual.is_some_and(|it| it != expected) {
+        let actual = home.node_home(&node).log_ids().ok().flatten().map(|ids| ids.engine);
+        if actual.is_some_and(|actual| actual != expected) {
             let (writer, fix) = match expected {
                 EngineKind::Embedded => ("an upstream etcd", "name it with --engine PATH"),
                 EngineKind::Upstream => ("the embedded engine", "leave out --engine"),
@@ -77,6 +78,7 @@ pub(crate) async fn check_settings(
             SpecError { file: String::new(), line: None, path, what, fix },
         ))
     };
+
     let configs = wanted.nodes.keys().map(|node| render::node_config(wanted, &[], node, ""));
     match engine {
         Engine::Embedded => {
@@ -87,22 +89,25 @@ pub(crate) async fn check_settings(
             }
         }
         Engine::Upstream(path) => {
-            spec.check_tls_for_upstream().map_err(|it| SpecSource::spec_error(source, it))?;
+            spec.check_tls_for_upstream().map_err(|error| SpecSource::spec_error(source, error))?;
             // This fails if the program is not an etcd. It has to be found out here, because later
             // commands would use the same program again.
-            EtcdBinary::new(path).await.map_err(|it| BadInput(it.detail))?;
+            EtcdBinary::new(path).await.map_err(|refusal| BadInput(refusal.detail))?;
+
             let record_file = home.read_record()?;
-            let last_wanted = record_file.and_then(|it| last_spec::read_wanted(home, &it).ok());
-            let is_unchanged = last_wanted
-                .is_some_and(|it| it.options.settings() == wanted.options.settings())
-                && home.last_invocation().and_then(|it| it.engine).is_none_or(|it| it == *path);
+            let last_wanted = record_file.and_then(|file| last_spec::read_wanted(home, &file).ok());
+            let last_engine = || home.last_invocation().and_then(|invocation| invocation.engine);
+            let has_same_settings = last_wanted
+                .is_some_and(|last| last.options.settings() == wanted.options.settings());
+            let is_unchanged = has_same_settings && last_engine().is_none_or(|last| last == *path);
             if wanted.options.extra.is_empty() || is_unchanged {
                 return Ok(());
             }
+
             // All nodes have the same settings, so one configuration is enough.
             let Some(config) = configs.into_iter().next() else { return Ok(()) };
             let refusal = trial_start::find_settings_refusal(path, &config).await;
-            if let Some(why) = refusal.map_err(|it| BadInput(it.detail))? {
+            if let Some(why) = refusal.map_err(|refusal| BadInput(refusal.detail))? {
                 return refuse(format!("{} does not start with them: {why}", path.display()), None);
             }
         }
@@ -119,8 +124,11 @@ pub(crate) fn check_issuer(
 ) -> Result<(), RunError> {
     match LocalNodes::new(home.clone(), Engine::Embedded).check_issuer(spec, wanted) {
         Err(LocalError::Certificates(error)) => {
-            let (what, fix) = (error.0, "these files are not used until they are corrected");
-            Err(SpecSource::spec_error(source, SpecError::at("spec.tls.issuer.files", what, fix)))
+            let fix = "these files are not used until they are corrected";
+            Err(SpecSource::spec_error(
+                source,
+                SpecError::at("spec.tls.issuer.files", error.0, fix),
+            ))
         }
         result => Ok(result?),
     }
@@ -134,15 +142,22 @@ pub(crate) fn check_restore(
     source: Option<SpecSource<'_>>,
 ) -> Result<(), RunError> {
     check_store(spec, home, source)?;
-    let founding = home.read_record()?.and_then(|it| it.record.founding);
-    let Some(founding) = founding.filter(|it| it.cluster.is_some() && spec.restore.is_some())
-    else {
+
+    let Some(founding) = home.read_record()?.and_then(|file| file.record.founding) else {
         return Ok(());
     };
-    let last = last_spec::read_spec(home).ok().map(|it| it.0.spec.restore);
-    if last.map_or(founding.is_restore(), |it| it == spec.restore) {
+    if founding.cluster.is_none() || spec.restore.is_none() {
         return Ok(());
     }
+
+    let is_restored_as_asked = match last_spec::read_spec(home) {
+        Ok((last, _)) => last.spec.restore == spec.restore,
+        Err(_) => founding.is_restore(),
+    };
+    if is_restored_as_asked {
+        return Ok(());
+    }
+
     let what = "this is read only when a cluster is bootstrapped, and this home has one";
     let fix = "leave it out, restore into another --home or after `quorate down --delete-data`, or \
                see `quorate recover`";
@@ -156,8 +171,8 @@ pub(crate) fn check_store(
     source: Option<SpecSource<'_>>,
 ) -> Result<(), RunError> {
     let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let store = spec.backup.as_ref().and_then(|it| it.store.path.as_ref());
-    if store.is_some_and(|it| resolved(Path::new(it)).starts_with(resolved(home.dir()))) {
+    let store = spec.backup.as_ref().and_then(|backup| backup.store.path.as_ref());
+    if store.is_some_and(|store| resolved(Path::new(store)).starts_with(resolved(home.dir()))) {
         let what = "this is inside the cluster's home, and would be deleted with it";
         let error =
             SpecError::at("spec.backup.store.path", what, "name a directory on another disk");
@@ -172,10 +187,11 @@ pub(crate) fn warn_of_ignored_settings(engine: &Engine, wanted: &Wanted, found: 
     if *engine != Engine::Embedded {
         return;
     }
+
     // All nodes have the same settings, so the warnings of one are enough.
     let Some(node) = wanted.nodes.keys().next() else { return };
     let options = embedded::read_options(&render::node_config(wanted, &[], node, ""));
-    for warning in options.map(|it| it.warnings).unwrap_or_default() {
+    for warning in options.map(|options| options.warnings).unwrap_or_default() {
         found(Finding::Warning(warning));
     }
 }
@@ -195,21 +211,27 @@ pub(crate) async fn check_addresses_are_free(
         let node = home.node_home(node);
         matches!(node.is_locked(), Ok(false)) && node.disk() == Disk::Empty
     };
+
     // If a node runs or has data, the cluster exists already, and the member that answers is its
     // own.
     if !nodes.iter().all(is_stopped_and_empty) {
         return Ok(());
     }
-    find_existing_member(wanted).await.map_or(Ok(()), |member| Err(RunError::AddressInUse(member)))
+
+    match find_existing_member(wanted).await {
+        Some(member) => Err(RunError::AddressInUse(member)),
+        None => Ok(()),
+    }
 }
 
 /// Tells the user which fields of the cluster file are ignored.
 pub(crate) fn note_kubernetes_only_fields(spec: &EtcdCluster, found: OnFinding<'_>) {
-    found(Finding::Note(match spec.kubernetes_only_fields().as_slice() {
+    let note = match spec.kubernetes_only_fields().as_slice() {
         [] => return,
         [field] => format!("{field} means something on Kubernetes only; ignored here"),
         fields => {
             format!("these mean something on Kubernetes only; ignored here: {}", fields.join(", "))
         }
-    }));
+    };
+    found(Finding::Note(note));
 }

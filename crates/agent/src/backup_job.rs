@@ -9,6 +9,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_cluster::backup::BackupStatus;
@@ -70,8 +71,11 @@ impl RunningJob {
             Some(_) => return,
         };
         self.stopping_since.get_or_insert(now);
-        // This fails only if the process has ended already.
-        let _ = self.child.id().map(|pid| ProcessRef::of(pid).and_then(|it| it.signal(signal)));
+
+        if let Some(pid) = self.child.id() {
+            // This fails only if the process has ended already.
+            let _ = ProcessRef::of(pid).and_then(|process| process.signal(signal));
+        }
     }
 }
 
@@ -91,10 +95,12 @@ impl ClusterHome {
         let certificates = tls.map(|_| text(self.bundle_dir(&BundleName::Root)));
         let endpoints = text(self.backup_endpoints_file());
         let mut job = CommandLine::backup_job(backup, &endpoints, certificates.as_deref());
+
         // An adopted cluster has no certificate for root if its clients need none.
         if !self.bundle_dir(&BundleName::Root).join(CERTIFICATE_FILE).exists() {
             job.env.retain(|name, _| !["ETCDCTL_CERT", "ETCDCTL_KEY"].contains(name));
         }
+
         // The agent reports a file that cannot be read.
         if let Some(Ok(password)) = root_password_file.map(read_password) {
             job.env.extend([
@@ -116,12 +122,17 @@ impl ClusterHome {
     }
 
     /// The file with the job's output.
-    pub fn backup_log(&self) -> PathBuf {
+    fn backup_log(&self) -> PathBuf {
         self.dir().join("backup.log")
     }
 
     /// A command of `quorate` that is stopped when this process ends, and has its temporary files
     /// in the home.
+    ///
+    /// # Errors
+    ///
+    /// The home is lost, the directory for temporary files cannot be created, or this program
+    /// cannot be found.
     pub fn child_command(
         &self,
         line: &CommandLine,
@@ -131,6 +142,7 @@ impl ClusterHome {
         let scratch = self.scratch_dir();
         self.check_lock()?;
         create_dirs(&scratch).map_err(io_error("create", &scratch))?;
+
         let mut command = own_command()?;
         command.args(["backup", "child", &std::process::id().to_string(), "--"]).args(&line.args);
         command.envs(&line.env).env("TMPDIR", scratch).current_dir(self.dir());
@@ -151,8 +163,11 @@ impl BackupJob {
     }
 
     /// When the next backups are due, if this reconciler's job takes them.
-    pub fn deadlines(&self, spec: &BackupSpec) -> Option<[Deadline; 3]> {
-        self.report.as_ref().filter(|_| !self.is_standby).map(|it| it.deadlines(spec))
+    pub(crate) fn deadlines(&self, spec: &BackupSpec) -> Option<[Deadline; 3]> {
+        if self.is_standby {
+            return None;
+        }
+        self.report.as_ref().map(|report| report.deadlines(spec))
     }
 
     /// Whether the job of another host does the work.
@@ -173,6 +188,7 @@ impl BackupJob {
             BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })
         });
         report.began_with_data = began_with_data;
+
         if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
             report.fail(with_causes(&error));
         }
@@ -181,6 +197,7 @@ impl BackupJob {
         {
             self.is_standby &= !report.status.ready && report.status.problem.is_none();
         }
+
         self.report = backup.map(|_| report);
         self.status()
     }
@@ -191,19 +208,14 @@ impl BackupJob {
         endpoints: &[String],
         report: &mut BackupReport,
     ) -> Result<(), RunError> {
-        let (now, mut log) = (Clock.steady_now(), LogFile::new(self.home.backup_log()));
+        let now = Clock.steady_now();
+        let mut log = LogFile::new(self.home.backup_log());
+
         if let Some(mut job) = self.running.take() {
             match job.child.try_wait() {
                 Ok(Some(_)) if job.stopping_since.is_some() => {}
                 Ok(Some(status)) => {
-                    let tail =
-                        log.read(log.end_position().saturating_sub(LOG_TAIL_BYTES), LOG_TAIL_BYTES);
-                    let tail = tail.map(|it| String::from_utf8_lossy(&it.1).into_owned());
-                    let path = self.home.backup_log();
-                    let unknown =
-                        || format!("the job has ended ({status}); see {}", path.display());
-                    let error = tail.ok().filter(|_| status.code().is_some());
-                    report.fail(error.and_then(|it| error_in_output(&it)).unwrap_or_else(unknown));
+                    report.fail(self.read_exit_reason(&log, status));
                     self.is_standby = status.code() == Some(EXIT_OWNED);
                     self.failed = Some((job.command, now));
                 }
@@ -215,25 +227,44 @@ impl BackupJob {
                 }
             }
         }
+
         let Some(command) = wanted else { return Ok(()) };
         self.write_endpoints(endpoints)?;
         if log.is_too_long() {
             log.rotate().map_err(io_error("rotate", &self.home.backup_log()))?;
         }
-        let failed = self.failed.as_ref();
-        let must_pause =
-            failed.is_some_and(|(it, at)| *it == command && now.since(*at) < RESTART_PAUSE_MS);
+
+        let must_pause = self
+            .failed
+            .as_ref()
+            .is_some_and(|(failed, at)| *failed == command && now.since(*at) < RESTART_PAUSE_MS);
         if self.running.is_none() && !must_pause {
             self.running = Some(self.start_job(command)?);
         }
         Ok(())
     }
 
+    /// Why the job has ended by itself: the error at the end of its log, or else its exit status.
+    fn read_exit_reason(&self, log: &LogFile, status: ExitStatus) -> String {
+        let tail = log.read(log.end_position().saturating_sub(LOG_TAIL_BYTES), LOG_TAIL_BYTES);
+        if let Ok((_, tail)) = tail
+            && status.code().is_some()
+            && let Some(error) = error_in_output(&String::from_utf8_lossy(&tail))
+        {
+            return error;
+        }
+        format!("the job has ended ({status}); see {}", self.home.backup_log().display())
+    }
+
     /// Tells the job and the commands of `quorate backup` where the members are.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be written, or the home is lost.
     pub fn write_endpoints(&self, urls: &[String]) -> Result<(), ClusterHomeError> {
         let text = urls.join("\n") + "\n";
-        if std::fs::read(self.home.backup_endpoints_file()).ok().as_deref() != Some(text.as_bytes())
-        {
+        let present = std::fs::read(self.home.backup_endpoints_file());
+        if present.ok().as_deref() != Some(text.as_bytes()) {
             self.home.write_text(ENDPOINTS_FILE, &text)?;
         }
         Ok(())
@@ -241,8 +272,10 @@ impl BackupJob {
 
     fn start_job(&self, command: CommandLine) -> Result<RunningJob, RunError> {
         // If another process takes the port first, the job ends and is started with another one.
-        let page = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
+        let page =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let page = page.map_err(PortError::NoPort)?;
+
         let log = self.home.backup_log();
         let mut process = self.home.child_command(&command, Naming::Hosts)?;
         process.arg(format!("--state-listen={page}"));
@@ -257,10 +290,9 @@ impl BackupJob {
     pub async fn stop(&mut self) {
         let Some(job) = &mut self.running else { return };
         job.ask_to_stop();
-        if tokio::time::timeout(Duration::from_millis(STOP_TIMEOUT_MS), job.child.wait())
-            .await
-            .is_err()
-        {
+
+        let timeout = Duration::from_millis(STOP_TIMEOUT_MS);
+        if tokio::time::timeout(timeout, job.child.wait()).await.is_err() {
             job.ask_to_stop();
         }
     }

@@ -45,7 +45,7 @@ pub enum RunError {
         /// Why it has failed.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// A platform's own error.
+    /// An error of one kind of agent, or one that no caller has to tell apart.
     #[error(transparent)]
     Other(Box<dyn Error + Send + Sync>),
 }
@@ -56,7 +56,7 @@ impl TurnError for RunError {}
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "a member{} answers at {url} already{}",
-    cluster.map(|it| format!(" of cluster {it}")).unwrap_or_default(),
+    cluster.map(|id| format!(" of cluster {id}")).unwrap_or_default(),
     holder_text(holder.as_ref())
 )]
 pub struct ExistingMember {

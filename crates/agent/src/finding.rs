@@ -17,6 +17,7 @@ pub enum Finding {
 }
 
 impl Finding {
+    /// Whether this is a [`Finding::Error`].
     pub fn is_error(&self) -> bool {
         matches!(self, Finding::Error(_))
     }

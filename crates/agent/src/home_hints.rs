@@ -22,7 +22,7 @@ use crate::paths::real_path;
 
 /// The environment variable that names the directory for the hints. Without it, the directory
 /// depends on the user.
-pub const HINTS_DIR_VARIABLE: &str = "QUORATE_HOMES";
+const HINTS_DIR_VARIABLE: &str = "QUORATE_HOMES";
 
 /// The directory for the hints of the user root. All users read them.
 const ROOT_HINTS_DIR: &str = "/var/lib/quorate/homes";
@@ -50,33 +50,36 @@ pub struct HomeHint {
 
 /// The directories with hints: first this user's own, then root's, which everybody may read.
 fn hints_dirs() -> Vec<PathBuf> {
-    let non_empty_variable = |variable| std::env::var_os(variable).filter(|it| !it.is_empty());
+    let non_empty_variable =
+        |variable| std::env::var_os(variable).filter(|value| !value.is_empty());
     if let Some(hints_dir) = non_empty_variable(HINTS_DIR_VARIABLE) {
         return vec![hints_dir.into()];
     }
     if rustix::process::geteuid().is_root() {
         return vec![ROOT_HINTS_DIR.into()];
     }
+
     // A relative path has to be ignored, according to the XDG Base Directory Specification.
     let state =
-        non_empty_variable("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
+        non_empty_variable("XDG_STATE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
     let state =
         state.or_else(|| Some(PathBuf::from(non_empty_variable("HOME")?).join(".local/state")));
-    state.map(|it| it.join("quorate/homes")).into_iter().chain([ROOT_HINTS_DIR.into()]).collect()
+    let own_dir = state.map(|dir| dir.join("quorate/homes"));
+    own_dir.into_iter().chain([ROOT_HINTS_DIR.into()]).collect()
 }
 
 /// All hints that can be read.
 pub fn read_all_hints() -> Vec<HomeHint> {
-    let files = hints_dirs().into_iter().flat_map(|it| fs::read_dir(it).into_iter().flatten());
-    let paths = files.flatten().map(|it| it.path());
-    let hints = paths.filter(|it| it.extension().is_some_and(|it| it == "json"));
-    hints.take(MAX_HINTS).filter_map(|it| read_hint(&it)).collect()
+    let files = hints_dirs().into_iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten());
+    let paths = files.flatten().map(|entry| entry.path());
+    let hints = paths.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
+    hints.take(MAX_HINTS).filter_map(|path| read_hint(&path)).collect()
 }
 
 fn read_hint(path: &Path) -> Option<HomeHint> {
     let mut text = String::new();
     File::open(path).ok()?.take(MAX_HINT_BYTES).read_to_string(&mut text).ok()?;
-    serde_json::from_str(&text).ok().filter(|it: &HomeHint| it.home.is_absolute())
+    serde_json::from_str(&text).ok().filter(|hint: &HomeHint| hint.home.is_absolute())
 }
 
 /// Writes a hint into this user's directory.
@@ -85,12 +88,13 @@ fn read_hint(path: &Path) -> Option<HomeHint> {
 ///
 /// [`ClusterHomeError::Io`]. The cluster can then be found only from the directory in which its
 /// home is.
-pub fn write_hint(hint: &HomeHint) -> Result<(), ClusterHomeError> {
+pub(crate) fn write_hint(hint: &HomeHint) -> Result<(), ClusterHomeError> {
     let hint = HomeHint { home: real_path(&hint.home), ..hint.clone() };
-    let Some(hints_dir) = hints_dirs().into_iter().next().filter(|it| may_write(it)) else {
+    let Some(hints_dir) = hints_dirs().into_iter().next().filter(|dir| may_write(dir)) else {
         let no_dir = io::Error::other(format!("neither {HINTS_DIR_VARIABLE} nor HOME is set"));
         return Err(io_error("find", Path::new("the folder of known homes"))(no_dir));
     };
+
     // Every user may read the hints of root. They show which clusters exist, so that nobody founds
     // the same one a second time.
     let mode = if hints_dir == Path::new(ROOT_HINTS_DIR) { 0o755 } else { 0o700 };
@@ -100,6 +104,7 @@ pub fn write_hint(hint: &HomeHint) -> Result<(), ClusterHomeError> {
         .create(&hints_dir)
         .map_err(io_error("create", &hints_dir))?;
     remove_outdated_hints(&hints_dir);
+
     let name = hint_file_name(&hint.home);
     write_json(&hints_dir, &name, &hint)
         .map_err(|error| io_error("write", &hints_dir.join(&name))(io::Error::other(error)))?;
@@ -115,12 +120,15 @@ pub fn write_hint(hint: &HomeHint) -> Result<(), ClusterHomeError> {
 /// home may only be unmounted for a while.
 fn remove_outdated_hints(hints_dir: &Path) {
     let files = fs::read_dir(hints_dir).into_iter().flatten().flatten();
-    for path in files.map(|it| it.path()) {
-        let written = fs::metadata(&path).and_then(|it| it.modified()).ok();
-        let written = written.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+    for path in files.map(|entry| entry.path()) {
+        let written = fs::metadata(&path).and_then(|metadata| metadata.modified()).ok();
+        let written = written.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let now = Duration::from_millis(Clock.now().0);
-        let is_old = written.is_some_and(|it| now.saturating_sub(it) > MAX_HINT_AGE_WITHOUT_HOME);
-        if is_old && read_hint(&path).is_some_and(|it| matches!(it.home.try_exists(), Ok(false))) {
+        let is_old =
+            written.is_some_and(|written| now.saturating_sub(written) > MAX_HINT_AGE_WITHOUT_HOME);
+
+        let is_home_gone = |hint: HomeHint| matches!(hint.home.try_exists(), Ok(false));
+        if is_old && read_hint(&path).is_some_and(is_home_gone) {
             // A file that cannot be removed is tried again next time.
             let _ = fs::remove_file(path);
         }

@@ -9,8 +9,6 @@
 //! - [`backup_job`] keeps the job's process running, and [`port`] serves an agent's pages.
 //! - [`run`] is the loop, and [`install`] sets an agent up as a service.
 
-#![allow(missing_docs, clippy::missing_errors_doc, reason = "STYLE")]
-
 pub mod backup_job;
 pub mod cluster_file;
 mod error;

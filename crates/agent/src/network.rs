@@ -34,31 +34,35 @@ const DEFAULT_FIRST_OUTGOING_PORT: u16 = 32_768;
 ///
 /// [`PortError::NoPort`] if no port is free, [`PortError::NoRandomness`] if the system gives no
 /// random numbers.
-pub fn allocate_ports(
+pub(crate) fn allocate_ports(
     ports: &mut BTreeMap<NodeName, NodePorts>,
     nodes: impl IntoIterator<Item = NodeName>,
 ) -> Result<(), PortError> {
     let end_port =
         first_outgoing_port("/proc/sys/net/ipv4/ip_local_port_range").max(LOWEST_PORT + 1);
+
     let mut bytes = [0; 2];
     getrandom::fill(&mut bytes).map_err(PortError::NoRandomness)?;
     let port_count = end_port - LOWEST_PORT;
     let start = u16::from_be_bytes(bytes) % port_count;
+
     // All ports of the range, each once, beginning at a random one.
-    let mut candidates = (start..port_count).chain(0..start).map(|n| LOWEST_PORT + n);
+    let mut candidates = (start..port_count).chain(0..start).map(|offset| LOWEST_PORT + offset);
     let mut bind_next_free = || -> Result<(TcpListener, u16), PortError> {
         let bind = |port| Some((TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?, port));
         let no_port = || PortError::NoPort(io::Error::from(io::ErrorKind::AddrInUse));
         candidates.find_map(bind).ok_or_else(no_port)
     };
+
     let mut listeners = Vec::new();
     for node in nodes {
         if ports.contains_key(&node) {
             continue;
         }
-        let (peer, client) = (bind_next_free()?, bind_next_free()?);
-        ports.insert(node, NodePorts { peer: peer.1, client: client.1 });
-        listeners.extend([peer.0, client.0]);
+        let (peer_listener, peer) = bind_next_free()?;
+        let (client_listener, client) = bind_next_free()?;
+        ports.insert(node, NodePorts { peer, client });
+        listeners.extend([peer_listener, client_listener]);
     }
     Ok(())
 }
@@ -74,7 +78,7 @@ fn first_outgoing_port(range_file: &str) -> u16 {
 /// The first wanted node whose address does not belong to this machine, with that address.
 ///
 /// An address is tested by binding a free port there; no connection is made.
-pub fn first_remote_node(wanted: &Wanted) -> Option<(&NodeName, String)> {
+pub(crate) fn first_remote_node(wanted: &Wanted) -> Option<(&NodeName, String)> {
     wanted.nodes.iter().find_map(|(name, node)| {
         let urls = std::iter::once(&node.peer_url).chain(&node.client_urls);
         let mut hosts: Vec<_> = urls.filter_map(|url| host_of(url)).collect();
@@ -85,7 +89,8 @@ pub fn first_remote_node(wanted: &Wanted) -> Option<(&NodeName, String)> {
 
 /// The wanted nodes whose addresses belong to this machine.
 pub fn local_nodes(wanted: &Wanted) -> BTreeSet<NodeName> {
-    let nodes = wanted.nodes.iter().filter(|(_, it)| host_of(&it.peer_url).is_some_and(is_local));
+    let nodes =
+        wanted.nodes.iter().filter(|(_, node)| host_of(&node.peer_url).is_some_and(is_local));
     nodes.map(|(name, _)| name.clone()).collect()
 }
 
@@ -94,14 +99,15 @@ pub fn is_local(host: &str) -> bool {
     let addresses: Vec<IpAddr> = match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => vec![ip],
         Err(_) => match (host, 0).to_socket_addrs() {
-            Ok(found) => found.map(|a| a.ip()).collect(),
+            Ok(found) => found.map(|address| address.ip()).collect(),
             Err(_) => return false,
         },
     };
+
     let can_bind = |ip: &IpAddr| match TcpListener::bind(SocketAddr::new(*ip, 0)) {
         Ok(_) => true,
         // Any other error, such as a kernel without IPv6, says nothing about the address.
-        Err(e) => e.kind() != io::ErrorKind::AddrNotAvailable && is_assigned(*ip),
+        Err(error) => error.kind() != io::ErrorKind::AddrNotAvailable && is_assigned(*ip),
     };
     addresses.iter().any(|ip| can_bind(ip) && (!can_bind_any_address(*ip) || is_assigned(*ip)))
 }
@@ -111,17 +117,20 @@ pub fn is_local(host: &str) -> bool {
 fn can_bind_any_address(ip: IpAddr) -> bool {
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     let setting = std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind"));
-    setting.is_ok_and(|it| it.trim() != "0")
+    setting.is_ok_and(|value| value.trim() != "0")
 }
 
 /// Whether a network interface of this machine has the address.
 fn is_assigned(ip: IpAddr) -> bool {
-    ip.is_loopback() || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip() == ip))
+    ip.is_loopback()
+        || if_addrs::get_if_addrs()
+            .is_ok_and(|all| all.iter().any(|interface| interface.ip() == ip))
 }
 
 /// The host in a URL, without the port. An IPv6 address keeps its brackets.
 pub fn host_of(url: &str) -> Option<&str> {
-    let authority = url.split_once("://")?.1.split('/').next()?;
+    let (_, after_scheme) = url.split_once("://")?;
+    let authority = after_scheme.split('/').next()?;
     Some(authority.rsplit_once(':').map_or(authority, |(host, _)| host))
 }
 
@@ -142,9 +151,11 @@ mod tests {
         let mut ports = BTreeMap::new();
         allocate_ports(&mut ports, ["a", "b"].map(NodeName::from)).unwrap();
         let before = ports.clone();
+
         allocate_ports(&mut ports, ["a", "b", "c"].map(NodeName::from)).unwrap();
-        assert!(before.iter().all(|(name, p)| ports[name] == *p));
-        let mut all: Vec<_> = ports.values().flat_map(|p| [p.peer, p.client]).collect();
+        assert!(before.iter().all(|(name, former)| ports[name] == *former));
+
+        let mut all: Vec<_> = ports.values().flat_map(|node| [node.peer, node.client]).collect();
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), 6);

@@ -12,6 +12,7 @@ pub const CLUSTER_FILE: &str = "/etc/quorate/cluster.yaml";
 pub fn real_path(path: &Path) -> PathBuf {
     let found = path.ancestors().find_map(|above| Some((above, above.canonicalize().ok()?)));
     let Some((above, real)) = found else { return path.to_owned() };
+
     match path.strip_prefix(above) {
         Ok(rest) if rest.as_os_str().is_empty() => real,
         Ok(rest) => real.join(rest),
@@ -31,6 +32,7 @@ mod tests {
         let real = root.path().canonicalize().unwrap();
         fs::create_dir(real.join("one")).unwrap();
         std::os::unix::fs::symlink(real.join("one"), real.join("two")).unwrap();
+
         assert_eq!(real_path(&real.join("two")), real.join("one"));
         assert_eq!(real_path(&real.join("two/gone/home")), real.join("one/gone/home"));
     }

@@ -30,7 +30,7 @@ pub async fn is_shutting_down() -> bool {
     let mut command = systemctl_command();
     let output = command.arg("is-system-running").kill_on_drop(true).output();
     let output = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, output).await;
-    output.is_ok_and(|it| it.is_ok_and(|it| it.stdout.trim_ascii() == b"stopping"))
+    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
 }
 
 /// A property of a unit, such as `MainPID`; `None` if systemd does not answer.
@@ -42,11 +42,12 @@ pub fn read_property(unit: &str, name: &str) -> Option<String> {
 ///
 /// # Errors
 ///
-/// [`SystemctlError`].
+/// `systemctl` cannot be started, takes too long, or ends with an error.
 pub fn systemctl(args: &[&str]) -> Result<String, SystemctlError> {
     let fail = |reason| SystemctlError { arguments: args.join(" "), reason };
     let output = run_with_limit(systemctl_command().args(args), CALL_TIMEOUT)
-        .map_err(|it| fail(it.to_string()))?;
+        .map_err(|error| fail(error.to_string()))?;
+
     if !output.status.success() {
         return Err(fail(String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ")));
     }
@@ -68,6 +69,7 @@ fn run_with_limit(command: &mut Command, limit: Duration) -> io::Result<Output> 
             Err(io::Error::other(format!("no answer in {} s", limit.as_secs())))
         })
     };
+
     std::thread::scope(|scope| scope.spawn(run).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

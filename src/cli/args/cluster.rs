@@ -120,6 +120,7 @@ impl KubeadmArg {
         if self.kubeadm && has_endpoints {
             refuse!("give either --kubeadm or --endpoints");
         }
+
         let manifest = self.manifest.clone().unwrap_or_else(|| KUBEADM_MANIFEST.into());
         Ok(self.kubeadm.then_some(Selector::Kubeadm(manifest)))
     }
@@ -148,6 +149,7 @@ impl NamesCluster for AnyClusterArgs {
         if let Some(selector) = self.select_named()? {
             return Ok(selector);
         }
+
         match unnamed::find_cluster(Intent::Read, false)? {
             Unnamed::Home(home) | Unnamed::Endpoints(_, Some(home)) => {
                 Ok(HomeSelector::of(&home).into())

@@ -11,7 +11,7 @@ pub(in crate::cli) struct GivenOptions(Vec<Id>);
 impl GivenOptions {
     /// Whether the option of the field with this name was given.
     pub(in crate::cli) fn contains(&self, field: &str) -> bool {
-        self.0.iter().any(|it| it == field)
+        self.0.iter().any(|id| id == field)
     }
 }
 

@@ -33,14 +33,16 @@ pub(in crate::cli) struct LoginArgs {
 impl LoginArgs {
     /// Selects the members that `--endpoints` names. This may wait for a password to be typed.
     pub(in crate::cli) fn select(&self, endpoints: &[String]) -> Result<Selector> {
-        let (urls, tls) = (self.tls.endpoint_urls(endpoints)?, self.tls.load()?);
+        let urls = self.tls.endpoint_urls(endpoints)?;
+        let tls = self.tls.load()?;
         Ok(Selector::Endpoints(Endpoints::new(urls, tls, self.credentials()?)))
     }
 
     /// The credentials; `None` if no user is given. This may wait for the password to be typed.
     pub(in crate::cli) fn credentials(&self) -> Result<Option<Credentials>> {
-        let [user, password] =
-            [&self.user, &self.password].map(|it| it.as_deref().filter(|it| !it.is_empty()));
+        let user = self.user.as_deref().filter(|user| !user.is_empty());
+        let password = self.password.as_deref().filter(|password| !password.is_empty());
+
         Ok(Some(match (user, password) {
             (None, None) => return Ok(None),
             (None, Some(_)) => refuse!("a password needs a user; add --user NAME"),
@@ -72,6 +74,7 @@ fn prompt(user: &str) -> Result<String> {
     terminal::enable_raw_mode().context("cannot ask for the password; set ETCDCTL_PASSWORD")?;
     eprint!("Password of {user}: ");
     let password = read_typed_line();
+
     terminal::disable_raw_mode()?;
     eprint!("\n");
     password

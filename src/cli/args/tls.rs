@@ -47,6 +47,7 @@ impl TlsArgs {
         if endpoint.contains("://") {
             return endpoint.to_owned();
         }
+
         let uses_tls = self.files().iter().any(Option::is_some)
             || self.insecure_skip_tls_verify == Some(Some(true))
             || self.insecure_transport == Some(Some(false));
@@ -58,9 +59,11 @@ impl TlsArgs {
         &self,
         endpoints: &[String],
     ) -> Result<Vec<String>, BadInput> {
-        let urls = endpoints.iter().map(|it| self.endpoint_url(it.trim().trim_end_matches('/')));
-        let checked: Result<_, _> = urls.map(|it| checked_url(&it, 2379)).collect();
-        checked.map_err(|it| BadInput(format!("--endpoints: {it}")))
+        let urls = endpoints
+            .iter()
+            .map(|endpoint| self.endpoint_url(endpoint.trim().trim_end_matches('/')));
+        let checked: Result<_, _> = urls.map(|url| checked_url(&url, 2379)).collect();
+        checked.map_err(|error| BadInput(format!("--endpoints: {error}")))
     }
 
     /// Reads the files.
@@ -71,10 +74,12 @@ impl TlsArgs {
             (None, None) => Vec::new(),
             _ => refuse!("give both --cert and --key, or neither"),
         };
+
         let server_trust = match self.insecure_skip_tls_verify {
             Some(Some(true)) => ServerTrust::Unverified,
             _ => ServerTrust::CaFilesOrSystem,
         };
+
         let ca_files = ca.into_iter().collect();
         Tls::load(TlsSettings { client_pairs, ca_files, server_trust, ..TlsSettings::default() })
             .map_err(|error| BadInput(error.to_string()))
@@ -83,7 +88,7 @@ impl TlsArgs {
     fn files(&self) -> [Option<TlsFile>; 3] {
         let given = [("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key)];
         given.map(|(setting, path)| {
-            let path = path.as_ref().filter(|it| !it.is_empty())?;
+            let path = path.as_ref().filter(|path| !path.is_empty())?;
             Some(TlsFile { setting, path: PathBuf::from(path) })
         })
     }

@@ -38,6 +38,7 @@ impl ClusterCommand for Args {
         if out.is_none() && (user.contains('/') || user.starts_with('.')) {
             refuse!("{user:?} is no name for a directory; choose one with --out");
         }
+
         let dir = std::path::absolute(out.unwrap_or_else(|| PathBuf::from(&user)))?;
         println!("export {}", cluster.issue_certificate(user, days, &dir).await?);
         Ok(ExitCode::SUCCESS)
@@ -48,13 +49,16 @@ impl ClusterCommand for Args {
 pub(in crate::cli) fn describe_tls(status: &TlsStatus) -> String {
     let TlsStatus { stage, phase, .. } = status;
     let mut parts = vec![format!("peers {:?}, clients {:?} ({phase})", stage.peer, stage.client)];
-    parts
-        .extend(stage.optional_certificates.then(|| "client certificates are optional".to_owned()));
-    parts.extend(status.ca.as_ref().map(|it| format!("CA {it:.12}")));
-    parts.extend(status.next_expiry.as_ref().map(|it| format!("valid until {it:.10}")));
+
+    if stage.optional_certificates {
+        parts.push("client certificates are optional".to_owned());
+    }
+    parts.extend(status.ca.as_ref().map(|ca| format!("CA {ca:.12}")));
+    parts.extend(status.next_expiry.as_ref().map(|expiry| format!("valid until {expiry:.10}")));
     if !status.plain_text_clients.is_empty() {
         parts.push(format!("plain text from {}", status.plain_text_clients.join(", ")));
     }
     parts.extend(status.problem.clone());
+
     parts.join("; ")
 }

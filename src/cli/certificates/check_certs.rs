@@ -27,6 +27,7 @@ pub(crate) fn run(Args { cacert, certificates }: Args) -> Result<ExitCode> {
     let bad_input = |error: TlsError| BadInput(error.without_setting());
     let cas = CaFile::read(&TlsFile { setting: "--cacert", path: cacert }).map_err(bad_input)?;
     warn_of(cas.warnings());
+
     let mut code = ExitCode::SUCCESS;
     for path in certificates {
         let file = TlsFile { setting: "file", path };
@@ -35,7 +36,7 @@ pub(crate) fn run(Args { cacert, certificates }: Args) -> Result<ExitCode> {
             Ok(Acceptance { common_name, sides, warning }) => {
                 let sides = sides.join(" and ");
                 println!("{shown}: accepted as {sides}, with the common name {common_name:?}");
-                warn_of(warning.map(|it| format!("{shown}: {it}")));
+                warn_of(warning.map(|warning| format!("{shown}: {warning}")));
             }
             Err(why) => {
                 println!("{shown}: refused: {why}");

@@ -29,7 +29,8 @@ pub(crate) struct Args {
 pub(crate) fn run(Args { file, replace }: Args) -> Result<()> {
     let name = cluster_file::read_spec(Some(&file))?.spec.metadata.name;
     let path = shared_ca_path(&canonical_file_path(&file), &name);
-    let (former, shown) = (read_shared_ca(&path).map_err(|it| BadInput(it.0))?, path.display());
+    let former = read_shared_ca(&path).map_err(|error| BadInput(error.0))?;
+    let shown = path.display();
     match (&former, replace) {
         (None, true) => refuse!("there is no {shown} to replace; run this on a host that has it"),
         (Some(_), false) => {
@@ -37,11 +38,13 @@ pub(crate) fn run(Args { file, replace }: Args) -> Result<()> {
         }
         _ => {}
     }
+
     let former = former.as_ref().map(Authority::read).transpose()?;
     let bundle = Authority::create(former.as_ref(), unix_time())?;
     let text = bundle.0.get(AUTHORITY_FILE).context("the new CA is empty")?;
     let existing = if replace { Existing::Replace } else { Existing::Keep };
     write_secret_file(&path, text, existing).with_context(|| format!("cannot write {shown}"))?;
+
     let fingerprint = Authority::read(&bundle)?.fingerprint();
     println!("wrote {shown} (CA {fingerprint:.12}); copy it beside the cluster file of every host");
     Ok(())

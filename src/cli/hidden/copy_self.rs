@@ -27,6 +27,7 @@ pub(crate) fn run(Args { dest }: Args) -> Result<()> {
     if dest.file_name().is_none() || dest.is_dir() {
         refuse!("{shown}: is a directory; name the file to be made in it");
     }
+
     let mut magic = Vec::new();
     if let Ok(file) = File::open(&dest) {
         file.take(ELF_MAGIC.len() as u64).read_to_end(&mut magic)?;

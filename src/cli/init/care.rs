@@ -66,6 +66,7 @@ pub(super) fn describe(
     };
     external.root_password_file = args.root_password_file.as_deref().map(absolute).transpose()?;
     external.data_dir = args.data_dir.as_deref().map(absolute).transpose()?.or(external.data_dir);
+
     let mut observer = Observer::new(Endpoints::of_spec(&external)?);
     let seen = block_on(async { anyhow::Ok(Box::pin(observer.observe()).await) })?;
     let list = match (&seen.observed.members, seen.mistake) {
@@ -77,9 +78,10 @@ pub(super) fn describe(
         ),
         _ => bail!("no quorum answers; `quorate status` with the same options says why"),
     };
+
     external.cluster_id = list.cluster.to_string();
-    let tells_quota = seen.observed.stores.values().all(|it| it.quota_bytes.is_some());
-    let urls = seen.facts.external.members.into_values().filter_map(|it| it.url);
+    let tells_quota = seen.observed.stores.values().all(|store| store.quota_bytes.is_some());
+    let urls = seen.facts.external.members.into_values().filter_map(|member| member.url);
     external.endpoints = urls.collect::<std::collections::BTreeSet<_>>().into_iter().collect();
     if external.upkeep_address.is_empty() {
         external.upkeep_address = own_address(list, &external.endpoints)?;
@@ -102,10 +104,11 @@ pub(super) fn describe(
             ..ClusterSpec::default()
         },
     };
+
     let key = key_args.plan(&mut cluster, path)?;
     cluster
         .resolve_external()
-        .map_err(|it| BadInput(format!("no valid file follows from these options: {it}")))?;
+        .map_err(|error| BadInput(format!("no valid file follows from these options: {error}")))?;
 
     let about_key = key.as_ref().map(PlannedKey::make).transpose()?.unwrap_or_default();
     let option = key.as_ref().map_or("", PlannedKey::install_option);
@@ -121,14 +124,19 @@ pub(super) fn describe(
 
 impl CareArgs {
     fn external_spec(&self) -> Result<ExternalSpec> {
-        let given = Some(self.endpoints.clone()).filter(|it| !it.is_empty());
-        let Some(urls) = given.or_else(crate::access::homes::unnamed::read_endpoints_variable)
-        else {
+        let given = if self.endpoints.is_empty() {
+            crate::access::homes::unnamed::read_endpoints_variable()
+        } else {
+            Some(self.endpoints.clone())
+        };
+        let Some(urls) = given else {
             refuse!("--care needs --endpoints, or `quorate init kubeadm`");
         };
+
         let endpoints = Endpoints::new(self.tls.endpoint_urls(&urls)?, self.tls.load()?, None);
         let [ca_file, cert_file, key_file] = endpoints.files();
-        let data_dir = USUAL_DATA_DIRS.into_iter().find(|it| Path::new(it).join("member").is_dir());
+        let data_dir =
+            USUAL_DATA_DIRS.into_iter().find(|dir| Path::new(dir).join("member").is_dir());
         Ok(ExternalSpec {
             endpoints: endpoints.urls,
             data_dir: data_dir.map(str::to_owned),
@@ -146,11 +154,13 @@ fn absolute(path: &Path) -> std::io::Result<String> {
 
 fn parse_store(text: &str) -> Result<StoreSpec, BadInput> {
     let Some((scheme, place)) = text.split_once("://") else {
-        let path = absolute(text.as_ref()).map_err(|it| BadInput(format!("--backup: {it}")))?;
+        let path =
+            absolute(text.as_ref()).map_err(|error| BadInput(format!("--backup: {error}")))?;
         return Ok(StoreSpec { path: Some(path), ..StoreSpec::default() });
     };
+
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-    let prefix = Some(prefix.trim_matches('/').to_owned()).filter(|it| !it.is_empty());
+    let prefix = Some(prefix.trim_matches('/').to_owned()).filter(|prefix| !prefix.is_empty());
     let bucket = Some(BucketSpec { bucket: bucket.to_owned(), prefix, ..BucketSpec::default() });
     Ok(match scheme {
         "s3" => StoreSpec { s3: bucket, ..StoreSpec::default() },
@@ -162,17 +172,20 @@ fn parse_store(text: &str) -> Result<StoreSpec, BadInput> {
 
 /// The address of this host's member, or else the one from which this host reaches the members.
 fn own_address(list: &MemberList, endpoints: &[String]) -> Result<String> {
-    let hosts = list.members.iter().filter_map(|it| host_of(it.peer_urls.first()?));
-    if let Some(host) = hosts.filter(|it| is_local(it)).min() {
+    let hosts = list.members.iter().filter_map(|member| host_of(member.peer_urls.first()?));
+    if let Some(host) = hosts.filter(|host| is_local(host)).min() {
         return Ok(host.trim_matches(['[', ']']).to_owned());
     }
-    let authority = endpoints.first().and_then(|it| it.split_once("://")).map_or("", |it| it.1);
+
+    let first_url = endpoints.first().and_then(|url| url.split_once("://"));
+    let authority = first_url.map_or("", |(_, authority)| authority);
     // Connecting a socket for UDP sends nothing, and has the kernel choose the source address.
     let source = ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|any| {
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect(authority).and_then(|()| socket.local_addr()).ok()
     });
-    Ok(source.ok_or_else(|| anyhow!("this host has no route to {authority}"))?.ip().to_string())
+    let source = source.ok_or_else(|| anyhow!("this host has no route to {authority}"))?;
+    Ok(source.ip().to_string())
 }
 
 /// What the file lacks that most people want, each as a line.
@@ -183,7 +196,7 @@ fn describe_notes(external: &ExternalSpec, store: Option<&StoreSpec>, tells_quot
             "The file has no backups; add spec.backup, or run this again with --backup.",
         ),
         (
-            store.is_some_and(|it| it.bucket().is_some()),
+            store.is_some_and(|store| store.bucket().is_some()),
             "Unless the host has a cloud identity, add credentialsFile to the store, and for another server its endpoint.",
         ),
         (
@@ -195,7 +208,7 @@ fn describe_notes(external: &ExternalSpec, store: Option<&StoreSpec>, tells_quot
             "Kubernetes' history is compacted before it fills the quota, whatever etcd's own retention. To keep it, add `maintenance: {compactWhenFull: Never}`.",
         ),
         (
-            external.data_dir.as_ref().is_none_or(|it| !Path::new(it).is_dir()),
+            external.data_dir.as_ref().is_none_or(|dir| !Path::new(dir).is_dir()),
             "No member is defragmented until spec.external.dataDir names the data directory.",
         ),
         (
@@ -203,5 +216,6 @@ fn describe_notes(external: &ExternalSpec, store: Option<&StoreSpec>, tells_quot
             "Several agents work together only with agentCertFile and agentKeyFile, such as those of the member.",
         ),
     ];
-    notes.iter().filter(|it| it.0).map(|it| ["\n- ", it.1].concat()).collect()
+
+    notes.iter().filter(|(applies, _)| *applies).map(|&(_, note)| ["\n- ", note].concat()).collect()
 }

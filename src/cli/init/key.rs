@@ -51,6 +51,7 @@ impl KeyArgs {
             None if installed.exists() => (installed.clone(), installed),
             None => (file.with_file_name(name), installed),
         };
+
         backup.encryption = Some(EncryptionSpec {
             identity_file: Some(identity_file.to_string_lossy().into_owned()),
             recipients: self.recipient.clone(),

@@ -23,6 +23,7 @@ pub(super) fn describe(
     let key = key_args.plan(&mut found.cluster, path)?;
     let spec = ClusterSpec { standby: Some(found.standby.clone()), ..found.cluster.spec.clone() };
     crate::cli::moves::adopt::check_cluster_file(&EtcdCluster { spec, ..found.cluster.clone() })?;
+
     // The standby has one line, so that the last step can delete it and nothing else. JSON is YAML too.
     let standby = serde_json::to_string(&found.standby)?;
     let text = format!("{}  standby: {standby}\n", to_yaml_text(&found.cluster)?);
@@ -38,26 +39,31 @@ pub(super) fn describe(
 }
 
 fn describe_steps(found: &KubeadmMove, manifest: &Path, install_arguments: &str) -> String {
-    let (port, pki) = (KubeadmMove::CLIENT_PORT, found.issuer.directory());
+    let port = KubeadmMove::CLIENT_PORT;
+    let pki = found.issuer.directory();
     let nodes = found.cluster.spec.nodes.as_deref().unwrap_or_default();
     let url = |address: &str| {
         let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
         format!("https://{host}:{port}")
     };
-    let endpoints: Vec<_> = nodes.iter().map(|it| url(&it.address)).collect();
+    let endpoints: Vec<_> = nodes.iter().map(|node| url(&node.address)).collect();
     let endpoints = serde_json::json!(endpoints);
+
     let path = |name: &str| serde_json::json!(format!("{pki}/{name}"));
     let [ca, certificate, key] =
         ["etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(path);
+
     let api_server = shell_quote(manifest.with_file_name("kube-apiserver.yaml"));
     let outside = shell_quote(manifest.ancestors().nth(2).unwrap_or(manifest));
     let manifest = shell_quote(manifest);
-    let (data, homes) = (shell_quote(&found.data_dir), Path::new(HOST_HOMES_DIR));
+    let data = shell_quote(&found.data_dir);
+    let homes = Path::new(HOST_HOMES_DIR);
     let disk = describe_other_disk(&found.data_dir, homes, device_of).unwrap_or_default();
     let simpler = match nodes.len() {
         1 => "A single member needs no standby: the image for kubeadm imports its data in place.\n",
         _ => "",
     };
+
     format!(
         "Nothing else was changed. {simpler}Save a snapshot, and go on as root. Run no `kubeadm upgrade` or `join` meanwhile.
 {disk}
@@ -94,7 +100,7 @@ step 1 installs quorate-renew.timer, which renews them each month."
 
 /// The device of a path, or of the nearest directory above it that exists.
 fn device_of(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev())
+    path.ancestors().find_map(|ancestor| ancestor.metadata().ok()).map(|metadata| metadata.dev())
 }
 
 /// What to do first if etcd has another disk than the standby would have, which is often a faster one.
@@ -103,9 +109,14 @@ fn describe_other_disk(
     homes: &Path,
     device_of: impl Fn(&Path) -> Option<u64>,
 ) -> Option<String> {
-    let disk = device_of(data).filter(|it| Some(*it) != device_of(homes))?;
+    let disk = device_of(data)?;
+    if device_of(homes) == Some(disk) {
+        return None;
+    }
+
     let beside = data.with_file_name("quorate");
-    let (shown, homes) = (data.display(), homes.display());
+    let shown = data.display();
+    let homes = homes.display();
     let is_plain = shell_quote(&beside) == beside.to_string_lossy();
     // A directory inside of etcd's would be emptied with it, as by `kubeadm reset`.
     let how = if is_plain && device_of(&beside) == Some(disk) {
@@ -117,6 +128,7 @@ fn describe_other_disk(
     } else {
         format!("If etcd's is faster, mount one like it at {homes} on each node.")
     };
+
     Some(format!(
         "\n0. etcd has its data in {shown}, on another disk than {homes}, where the standby will have its own.\n   \
          {how}\n"
@@ -129,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_disk_of_etcds_own_is_named_with_the_way_to_use_it() {
-        let device_of = |it: &Path| Some(u64::from(it.starts_with("/mnt/fast")));
+        let device_of = |path: &Path| Some(u64::from(path.starts_with("/mnt/fast")));
         let describe =
             |data: &str| describe_other_disk(data.as_ref(), "/homes".as_ref(), device_of);
         assert_eq!(describe("/var/lib/etcd"), None);

@@ -100,7 +100,8 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
 }
 
 pub(crate) fn run(args: Args) -> Result<()> {
-    let (path, has_steps) = (&args.file, args.platform == Platform::Kubeadm || args.care.care);
+    let path = &args.file;
+    let has_steps = args.platform == Platform::Kubeadm || args.care.care;
     if path == Path::new("-") {
         let (text, next) = describe(&args, DEFAULT_FILE)?;
         print!("{text}");
@@ -109,6 +110,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         }
         return Ok(());
     }
+
     let name = path.display().to_string();
     // This comes first, so that no key is made for a file that is then refused.
     let exists =
@@ -126,6 +128,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         let _ = remove_file(path);
         return Err(error).with_context(|| format!("cannot write {name}"));
     }
+
     println!("wrote {name}{} {next}", if has_steps { "." } else { ";" });
     Ok(())
 }

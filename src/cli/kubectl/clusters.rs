@@ -18,11 +18,16 @@ pub(in crate::cli) async fn print_clusters(
 ) -> Result<ExitCode> {
     let kubernetes = Kubernetes::connect(options).await?;
     let clusters = kubernetes.list(is_everywhere).await?;
-    warn_of(clusters.iter().any(|it| it.is_operator_ready == Some(false)).then_some(NO_OPERATOR));
+    if clusters.iter().any(|cluster| cluster.is_operator_ready == Some(false)) {
+        warn_of([NO_OPERATOR]);
+    }
+
     let rows = clusters.iter().map(|ResourceReport { object, verdict, .. }| {
-        let (status, metadata) = (object.status.clone().unwrap_or_default(), &object.metadata);
+        let status = object.status.clone().unwrap_or_default();
+        let metadata = &object.metadata;
+        let namespace = if is_everywhere { metadata.namespace.clone() } else { None };
         [
-            metadata.namespace.clone().filter(|_| is_everywhere).unwrap_or_default(),
+            namespace.unwrap_or_default(),
             metadata.name.clone().unwrap_or_default(),
             or_dash(status.phase),
             format!("{}/{}", status.ready_replicas, object.spec.replicas.unwrap_or_default()),
@@ -30,8 +35,9 @@ pub(in crate::cli) async fn print_clusters(
             problem_or_step(&status, verdict),
         ]
     });
+
     let namespace = if is_everywhere { "NAMESPACE" } else { "" };
-    let objects: Vec<_> = clusters.iter().map(|it| &it.object).collect();
+    let objects: Vec<_> = clusters.iter().map(|cluster| &cluster.object).collect();
     output.print(&objects, || match objects.len() {
         0 if is_everywhere => vec!["no clusters in any namespace".to_owned()],
         0 => vec![format!("no clusters in the namespace {}", kubernetes.namespace())],
@@ -63,36 +69,37 @@ pub(in crate::cli) fn exit_code(verdict: &Verdict) -> u8 {
 pub(in crate::cli) fn status_lines(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
     let mut lines = vec![verdict.sentence.clone()];
     lines.extend(member_table(status, verdict));
+
     let facts = [
-        ("endpoints", Some(status.endpoints.join(",")).filter(|it| !it.is_empty())),
+        ("endpoints", Some(status.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty())),
         ("sizes", describe_sizes(status)),
         ("tls", status.tls.as_ref().map(cert::describe_tls)),
     ];
-    let facts = facts
-        .into_iter()
-        .filter_map(|(label, text)| Some((label, text?)))
-        .chain(view::security_lines(status.auth.as_ref(), status.backup.as_ref()))
-        .chain(status.restore.as_ref().map(|restore| ("restored", restore.to_string())))
-        .chain(status.standby.as_ref().map(|it| ("standby", it.to_string())))
-        .chain(status.operation.as_ref().map(|it| ("now", it.step.clone())));
-    lines.extend(facts.map(|(label, text)| format!("{label}: {text}")));
+    let mut facts: Vec<_> =
+        facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect();
+    facts.extend(view::security_lines(status.auth.as_ref(), status.backup.as_ref()));
+    facts.extend(status.restore.as_ref().map(|restore| ("restored", restore.to_string())));
+    facts.extend(status.standby.as_ref().map(|standby| ("standby", standby.to_string())));
+    facts.extend(status.operation.as_ref().map(|operation| ("now", operation.step.clone())));
+    lines.extend(facts.into_iter().map(|(label, text)| format!("{label}: {text}")));
+
     lines.extend(verdict.problems.iter().flat_map(view::problem_lines));
     lines
 }
 
 fn member_table(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
     let heads = ["  NODE", "MEMBER", "ROLE", "HEALTH", "VERSION", "POD", "VOLUME", "MACHINE"];
-    let members = verdict.members.iter().map(|it| {
-        let star = if status.leader.as_ref() == Some(&it.name) { "* " } else { "  " };
+    let members = verdict.members.iter().map(|member| {
+        let star = if status.leader.as_ref() == Some(&member.name) { "* " } else { "  " };
         [
-            format!("{star}{}", it.name),
-            or_dash(it.id),
-            or_dash(it.role.map(view::role_word)),
-            it.health.to_string(),
-            or_dash(it.version.as_ref()),
-            or_dash(it.pod.as_ref()),
-            or_dash(it.volume.as_ref()),
-            or_dash(it.machine.as_ref()),
+            format!("{star}{}", member.name),
+            or_dash(member.id),
+            or_dash(member.role.map(view::role_word)),
+            member.health.to_string(),
+            or_dash(member.version.as_ref()),
+            or_dash(member.pod.as_ref()),
+            or_dash(member.volume.as_ref()),
+            or_dash(member.machine.as_ref()),
         ]
     });
     table(heads, members)
@@ -103,14 +110,19 @@ fn describe_sizes(status: &ClusterStatus) -> Option<String> {
         format!("keys and history take about {used_mib} MiB of a quota of {quota_mib} MiB")
     });
     let volume = status.smallest_volume.as_ref();
-    let volume = volume.map(|it| format!("the smallest volume has {}", it.size));
-    store.into_iter().chain(volume).reduce(|all, it| format!("{all}; {it}"))
+    let volume = volume.map(|volume| format!("the smallest volume has {}", volume.size));
+    store.into_iter().chain(volume).reduce(|all, part| format!("{all}; {part}"))
 }
 
 /// The first problem if a person is needed, or else the present step, or else the first warning.
 fn problem_or_step(status: &ClusterStatus, verdict: &Verdict) -> String {
-    let problem = verdict.problems.first().map(|it| format!("{}: {}: {it}", it.reason, it.title));
-    let step = status.operation.as_ref().map(|it| it.step.clone());
+    let problem = verdict
+        .problems
+        .first()
+        .map(|problem| format!("{}: {}: {problem}", problem.reason, problem.title));
+    let step = status.operation.as_ref().map(|operation| operation.step.clone());
     let needs_person = verdict.problems.iter().any(ProblemView::needs_person);
-    if needs_person { problem } else { step.or(problem) }.unwrap_or_default()
+
+    let shown = if needs_person { problem } else { step.or(problem) };
+    shown.unwrap_or_default()
 }

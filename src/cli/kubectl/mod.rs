@@ -62,14 +62,14 @@ struct KubectlFlags {
 impl From<KubectlFlags> for KubeOptions {
     fn from(flags: KubectlFlags) -> KubeOptions {
         // As in kubectl, an empty name counts as none.
-        let given = |value: Option<String>| value.filter(|it| !it.is_empty());
+        let given = |value: Option<String>| value.filter(|name| !name.is_empty());
         KubeOptions {
-            kubeconfig: flags.kubeconfig.filter(|it| !it.is_empty()).map(PathBuf::from),
+            kubeconfig: flags.kubeconfig.filter(|path| !path.is_empty()).map(PathBuf::from),
             context: given(flags.context),
             namespace: given(flags.namespace),
             user: given(flags.as_user),
             groups: flags.as_group,
-            request_timeout: Some(flags.request_timeout).filter(|it| !it.is_zero()),
+            request_timeout: Some(flags.request_timeout).filter(|timeout| !timeout.is_zero()),
         }
     }
 }
@@ -94,7 +94,7 @@ macro_rules! plugin_commands {
 
         pub(crate) fn run(args: Args) -> Result<ExitCode> {
             match args.command {
-                $(Command::$name(it) => it.run(args.flags.into()),)*
+                $(Command::$name(command) => command.run(args.flags.into()),)*
             }
         }
     };
@@ -212,8 +212,8 @@ impl<T: clap::Args + ClusterCommand> Named<T> {
 
 impl Snapshot {
     fn run(self, options: KubeOptions) -> Result<ExitCode> {
-        let Snapshot::Save(it) = self;
-        it.run(options)
+        let Snapshot::Save(save) = self;
+        save.run(options)
     }
 }
 
@@ -282,6 +282,7 @@ impl ClusterCommand for Plan {
     async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let status = cluster.planned_status()?;
         let activity = current_activity(status);
+
         if !activity.is_empty() {
             println!("now: {activity}");
         }

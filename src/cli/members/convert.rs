@@ -28,6 +28,7 @@ pub(crate) fn run(Args { data_dir, layout }: Args) -> Result<()> {
     if !data_dir.is_dir() {
         refuse!("{dir} is no directory; name a data directory");
     }
+
     match convert_layout(&NodeHome::of_data_dir(&data_dir), layout) {
         Ok(true) => println!("{dir} now has the layout `{layout}`."),
         Ok(false) => println!("{dir} has the layout `{layout}` already."),

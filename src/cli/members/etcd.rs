@@ -8,27 +8,29 @@ use quorate_engine::api::ETCD_VERSION;
 /// Whether the arguments ask for the version. etcd is written in Go, where a flag may begin with
 /// one dash or two, and where a boolean flag may have a value, as in `--version=true`.
 pub(in crate::cli) fn wants_version(args: &[OsString]) -> bool {
-    let flags = args.iter().skip(1).filter_map(|it| it.to_str()?.strip_prefix('-'));
-    let mut flags = flags.map(|it| it.strip_prefix('-').unwrap_or(it));
-    flags.any(|it| matches!(it, "version" | "version=true" | "version=1"))
+    let flags = args.iter().skip(1).filter_map(|arg| arg.to_str()?.strip_prefix('-'));
+    let mut flags = flags.map(|flag| flag.strip_prefix('-').unwrap_or(flag));
+    flags.any(|flag| matches!(flag, "version" | "version=true" | "version=1"))
 }
 
 /// Replaces the other help flags of etcd (`-h`, `--h`, `-help`) by `--help`, which is the only help
 /// flag of `quorate node`. That command cannot have the flag `-h`, because clap would take etcd's
 /// flag `-heartbeat-interval` for it.
 pub(in crate::cli) fn with_long_help_flag(args: Vec<OsString>) -> Vec<OsString> {
-    let is_help_flag = |it: &OsString| it == "-h" || it == "--h" || it == "-help";
-    args.into_iter().map(|it| if is_help_flag(&it) { "--help".into() } else { it }).collect()
+    let is_help_flag = |arg: &OsString| arg == "-h" || arg == "--h" || arg == "-help";
+    args.into_iter().map(|arg| if is_help_flag(&arg) { "--help".into() } else { arg }).collect()
 }
 
 /// The output of `etcd --version`, in etcd's format, because scripts parse its first two lines.
 pub(in crate::cli) fn version_text() -> String {
-    let (own_version, system) = (crate::cli::VERSION, std::env::consts::OS);
+    let own_version = crate::cli::VERSION;
+    let system = std::env::consts::OS;
     let machine = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
+
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: none, this is quorate {own_version}\n\
          Go Version: none\nGo OS/Arch: {system}/{machine}\n"

@@ -152,16 +152,18 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs the node until it ends.
 pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
     let json = wants_json_log(&args.flags, args.is_etcd);
-    let (mut log, flags) =
-        (LogSettings { json, ..LogSettings::default() }, take_own_flags(&mut args));
+    let mut log = LogSettings { json, ..LogSettings::default() };
+    let flags = take_own_flags(&mut args);
     let home = args.node_home.as_deref().map(std::path::absolute).transpose()?.map(NodeHome::new);
     let setup = flags.and_then(|flags| read_setup(&args, &flags, home.clone(), &mut log));
     logging::init(&log);
+
     let exit = match setup {
         Ok((node, warnings)) => {
             for warning in &warnings {
                 logging::print_warning(&log, warning);
             }
+
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let exit = runtime.block_on(run_node(node));
             // A thread may hang in a disk operation. The process ends all the same.
@@ -171,15 +173,18 @@ pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
         // The working directory is gone, which is no fault of the configuration.
         Err(error) if error.is::<Failure>() => return Err(error),
         Err(error) => {
-            let (kind, member, detail) =
-                (ExitKind::BadConfig, args.expected_member, error.to_string());
+            let kind = ExitKind::BadConfig;
+            let member = args.expected_member;
+            let detail = error.to_string();
             logging::print_error(&log, &detail);
+
             let exit = Exit { kind, member, at: Clock.now(), detail };
             let targets = ReportTargets { page: None, termination_log: args.termination_log };
             report_early_exit(home.as_ref(), &exit, &targets);
             exit
         }
     };
+
     logging::log_exit(&log, &exit);
     Ok(ExitCode::from(exit.kind.code()))
 }
@@ -197,7 +202,8 @@ fn wants_json_log(args: &[String], is_etcd: bool) -> bool {
             _ => {}
         }
     }
-    format.map_or(is_etcd, |it| it == "json")
+
+    format.map_or(is_etcd, |format| format == "json")
 }
 
 /// Logs an error in the command line as JSON, if the command is `quorate node` and its log is to be
@@ -207,10 +213,11 @@ pub(in crate::cli) fn log_parse_error_as_json(
     is_etcd: bool,
     error: &clap::Error,
 ) -> bool {
-    let args: Vec<_> = args.iter().map(|it| it.to_string_lossy().into_owned()).collect();
-    let is_node = args.get(1).is_some_and(|it| it == "node");
+    let args: Vec<_> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let is_node = args.get(1).is_some_and(|command| command == "node");
     let log =
         LogSettings { json: is_node && wants_json_log(&args, is_etcd), ..LogSettings::default() };
+
     if log.json {
         logging::init(&log);
         logging::print_error(&log, error.to_string().trim());
@@ -221,7 +228,8 @@ pub(in crate::cli) fn log_parse_error_as_json(
 /// Whether the standard error of this process is written into this file.
 fn is_stderr(file: &Path) -> bool {
     // Device and inode identify a file, whichever path leads to it.
-    let id = |path: &Path| std::fs::metadata(path).map(|it| (it.dev(), it.ino())).ok();
+    let id =
+        |path: &Path| std::fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     id(file).is_some_and(|file| id(Path::new("/proc/self/fd/2")) == Some(file))
 }
 
@@ -236,9 +244,12 @@ fn read_setup(
     named_home: Option<NodeHome>,
     log: &mut LogSettings,
 ) -> Result<(NodeRun, Vec<String>)> {
-    let resolve =
-        |it| listen_urls::resolve_address(it).map_err(|e| anyhow!("--state-listen {it}: {e}"));
+    let resolve = |address| {
+        listen_urls::resolve_address(address)
+            .map_err(|error| anyhow!("--state-listen {address}: {error}"))
+    };
     let page = args.state_listen.as_deref().map(resolve).transpose()?;
+
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let Settings { config, discovery, forces_new_cluster, mut warnings } =
@@ -246,14 +257,18 @@ fn read_setup(
     let has_default_format = !config.extra.contains_key(LOG_FORMAT_SETTING);
     *log = read_log_settings(&config);
     log.json |= args.is_etcd && has_default_format;
-    let previous_member = args.previous_member.as_ref().filter(|it| !it.is_empty());
-    let previous_member = previous_member.map(|it| parse_id("--has-run", it)).transpose()?;
-    let data = std::path::absolute(&config.data_dir).map_err(|it| Failure(1, it.to_string()))?;
-    let home = named_home.map_or_else(|| NodeHome::of_data_dir(&data), |it| it.with_data(&data));
+
+    let previous_member = args.previous_member.as_ref().filter(|id| !id.is_empty());
+    let previous_member = previous_member.map(|id| parse_id("--has-run", id)).transpose()?;
+    let data =
+        std::path::absolute(&config.data_dir).map_err(|error| Failure(1, error.to_string()))?;
+    let home =
+        named_home.map_or_else(|| NodeHome::of_data_dir(&data), |home| home.with_data(&data));
     let max_open_files = embedded::raise_file_limit().unwrap_or_else(|error| {
         warnings.push(format!("the limit of open files stays as it is: {error}"));
         None
     });
+
     let engine = if let Some(path) = &args.exec {
         // An upstream etcd logs JSON. `quorate up` lets it write into the same file as this
         // process, which then logs JSON too, so that the file has a single format.
@@ -265,12 +280,14 @@ fn read_setup(
         tls::check_files(&config)?;
         *log = LogSettings { json: log.json, ..options.log.clone() };
         warnings.extend_from_slice(&options.warnings);
+
         if options.api.max_request_bytes > MAX_REQUEST_BYTES {
             warnings.push(format!(
                 "--max-request-bytes: a request of more than {MAX_REQUEST_BYTES} bytes is refused \
                  all the same"
             ));
         }
+
         options.read_resources()?;
         options.ends_no_space = ends_no_space(args.is_etcd && args.founding_id.is_none())?;
         if let Some(max_open_files) = max_open_files {
@@ -284,6 +301,7 @@ fn read_setup(
         }
         Engine::Embedded(Box::new(options))
     };
+
     let node = NodeRun {
         home,
         config,
@@ -330,11 +348,12 @@ fn choose_layout(args: &Args) -> Layout {
 /// that `quorate node` itself logs.
 fn read_log_settings(config: &NodeConfig) -> LogSettings {
     let is_about_log = |name: &str| matches!(name, LOG_FORMAT_SETTING | "log-level");
-    let extra = config.extra.iter().filter(|it| is_about_log(it.0));
+    let extra = config.extra.iter().filter(|(name, _)| is_about_log(name));
     let extra = extra.map(|(name, value)| (name.clone(), value.clone())).collect();
+
     // Invalid values are ignored here. The engine reports them when it reads the same settings.
     embedded::read_options(&NodeConfig { extra, ..NodeConfig::default() })
-        .map(|it| it.log)
+        .map(|options| options.log)
         .unwrap_or_default()
 }
 
@@ -347,11 +366,15 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     let mut rest = std::mem::take(&mut args.flags).into_iter();
     while let Some(arg) = rest.next() {
-        let (name, inline) = arg.split_once('=').map_or((&*arg, None), |it| (it.0, Some(it.1)));
+        let (name, inline) = match arg.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (arg.as_str(), None),
+        };
         let mut value = || {
             let value = inline.map(str::to_owned).or_else(|| rest.next());
             value.ok_or_else(|| BadInput(format!("{name} wants a value: {name}=VALUE")))
         };
+
         match name {
             "--import-etcd" if inline.is_none() => args.imports_etcd = true,
             "--exec" => args.exec = Some(value()?.into()),
@@ -362,7 +385,7 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>> {
             "--has-run" => args.previous_member = Some(value()?),
             "--trust-data" => args.trusted_member = Some(parse_id(name, &value()?)?),
             "--data-layout" => {
-                args.layout = Some(value()?.parse().map_err(|it| anyhow!("{name}: {it}"))?);
+                args.layout = Some(value()?.parse().map_err(|error| anyhow!("{name}: {error}"))?);
             }
             "--state-listen" => args.state_listen = Some(value()?),
             "--termination-log" => args.termination_log = Some(value()?.into()),
@@ -373,5 +396,5 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>> {
 }
 
 fn parse_id<T: FromStr<Err: Display>>(flag: &str, value: &str) -> Result<T> {
-    value.parse().map_err(|it| anyhow!("{flag}: {value:?} is not an ID in hex ({it})"))
+    value.parse().map_err(|error| anyhow!("{flag}: {value:?} is not an ID in hex ({error})"))
 }

@@ -76,6 +76,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         eprintln!("note: {file}: {path} means something on Kubernetes only; passed over");
     }
     null_fields::warn(cluster, loaded.source(), &mut show_finding);
+
     let wanted = cluster
         .resolve(&BTreeMap::new())
         .map_err(|error| cluster_file::SpecSource::spec_error(loaded.source(), error))?;
@@ -83,14 +84,16 @@ pub(crate) fn run(args: Args) -> Result<()> {
     if wanted.options.tls.is_some() {
         eprintln!("note: each node needs its certificates in {}; see --help", args.tls_dir);
     }
-    let is_chosen = |name: &str| args.node.as_ref().is_none_or(|it| it == name);
+
+    let is_chosen = |name: &str| args.node.as_ref().is_none_or(|chosen| chosen == name);
     let mut rendered = Vec::new();
-    for node in wanted.nodes.keys().filter(|it| is_chosen(&it.0)) {
+    for node in wanted.nodes.keys().filter(|node| is_chosen(&node.0)) {
         let data_dir = format!("{}/{node}", args.data_root.trim_end_matches('/'));
         let mut config = node_config(&wanted, &[], node, &data_dir);
         if wanted.options.tls.is_some() {
             config = config.for_upstream(None);
         }
+
         let (text, extension) = match args.format {
             RenderFormat::Env => (print_env(&config), "env"),
             RenderFormat::Yaml => (print_yaml(&config), "yaml"),
@@ -99,6 +102,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         };
         rendered.push((node, extension, text.map_err(|error| BadInput(error.to_string()))?));
     }
+
     match (&args.out, &rendered[..], &args.node) {
         (_, [], Some(node)) => {
             let known: Vec<_> = wanted.nodes.keys().map(|name| name.0.as_str()).collect();
@@ -114,12 +118,13 @@ pub(crate) fn run(args: Args) -> Result<()> {
             for (node, extension, text) in all {
                 check_replaceable(&dir.join(format!("{node}.{extension}")), text)?;
             }
+
             std::fs::create_dir_all(dir)
                 .with_context(|| format!("cannot make the directory {}", dir.display()))?;
             for (node, extension, text) in all {
                 let path = dir.join(format!("{node}.{extension}"));
-                replace_file(&path, text.as_bytes(), |it| {
-                    it.set_permissions(Permissions::from_mode(0o644))
+                replace_file(&path, text.as_bytes(), |written| {
+                    written.set_permissions(Permissions::from_mode(0o644))
                 })
                 .with_context(|| format!("cannot write {}", path.display()))?;
                 println!("wrote {}", path.display());

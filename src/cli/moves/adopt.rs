@@ -39,11 +39,13 @@ pub(crate) fn run(args: Args) -> Result<()> {
 async fn print_cluster_file(args: Args) -> Result<()> {
     let pid = args.pid.map_or_else(find_only_etcd, Ok)?;
     let password_file = args.root_password_file.map(std::path::absolute).transpose()?;
-    let password_file = password_file.as_ref().map(|it| it.to_string_lossy());
+    let password_file = password_file.as_ref().map(|path| path.to_string_lossy());
     let etcd = RunningEtcd::read(pid, password_file.as_deref()).await.map_err(BadInput)?;
+
     let mut cluster = etcd.to_spec(args.name).map_err(BadInput)?;
     crate::external::install::carry_over(&mut cluster.spec);
     let spec = check_cluster_file(&cluster)?;
+
     let unlisted = || BadInput("the etcd here is not in its cluster's member list".to_owned());
     let node = etcd.node_in(&spec).ok_or_else(unlisted)?;
     let program = &etcd.service.program;

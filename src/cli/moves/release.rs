@@ -30,6 +30,7 @@ impl ClusterCommand for Args {
             let what = "no quorum answers, so nothing was released; see `quorate status`";
             bail!(Failure(EXIT_NO_QUORUM, what.to_owned()));
         }
+
         if let Some(release) = agents.check_release().await? {
             let name = cluster.name().unwrap_or_default();
             let question =
@@ -37,19 +38,22 @@ impl ClusterCommand for Args {
             confirm(self.yes, &question)?;
             agents.apply(release).await?;
         }
+
         println!("the members restart one at a time");
         agents.wait_for_release().await?;
         println!(
             "`journalctl -u quorate` on each host names the file that has its member's settings"
         );
+
         let keys = agents.find_private_keys();
         if !keys.is_empty() {
             println!("these private keys stay on this host, and the other hosts have their own:");
-            print_lines(keys.iter().map(|it| format!("  {}", it.display())));
+            print_lines(keys.iter().map(|key| format!("  {}", key.display())));
             println!(
                 "after ending the agent, delete those that neither etcd nor a client is set to read"
             );
         }
+
         println!(
             "all members are released; end the agent on each host: systemctl disable --now quorate"
         );

@@ -94,9 +94,12 @@ pub(crate) fn run(args: Args) -> Result<()> {
             } else {
                 aside::retention_on_request(&home)?
             };
+
             let deleted = retention.surplus(keep);
             aside::delete(&home, deleted)?;
-            print_lines(deleted.iter().map(|it| format!("deleted {} of {node}", it.name)));
+            print_lines(
+                deleted.iter().map(|set_aside| format!("deleted {} of {node}", set_aside.name)),
+            );
             print_lines(retention.warnings.clone());
             if deleted.is_empty() {
                 println!("nothing to delete: {node} keeps {} of {keep}", aside::list(&home)?.len());
@@ -117,11 +120,13 @@ fn list_set_asides(nodes: &[(NodeName, NodeHome)], output: OutputArg) -> Result<
     let mut rows = Vec::new();
     for (node, home) in nodes {
         for set_aside in aside::list(home)? {
-            let (bytes, path) = (set_aside.bytes()?, set_aside.path.display().to_string());
+            let bytes = set_aside.bytes()?;
+            let path = set_aside.path.display().to_string();
             let SetAside { name, member, at, .. } = set_aside;
             rows.push(SetAsideRow { node: node.clone(), name, member, at, bytes, path });
         }
     }
+
     let cells = rows.iter().map(|SetAsideRow { node, name, member, bytes, path, .. }| {
         [node.to_string(), name.clone(), member.to_string(), human_bytes(*bytes), path.clone()]
     });
@@ -141,33 +146,36 @@ fn restore_set_aside(
 ) -> Result<()> {
     let set_asides = aside::list(home)?;
     let set_aside = match name {
-        Some(name) => set_asides.iter().find(|it| it.name == name),
+        Some(name) => set_asides.iter().find(|set_aside| set_aside.name == name),
         None => set_asides.last(),
     };
     let Some(set_aside) = set_aside else {
-        let names: Vec<_> = set_asides.iter().map(|it| it.name.as_str()).collect();
+        let names: Vec<_> = set_asides.iter().map(|set_aside| set_aside.name.as_str()).collect();
         let existing = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         let requested = name.map_or_else(String::new, |name| format!(" called {name}"));
         refuse!("{node} has no set-aside{requested}; what is kept: {existing}");
     };
+
     let lock = home.try_lock().with_context(|| format!("cannot lock {}", home.dir().display()))?;
     let Some(lock) = lock else {
         // `quorate down` stops only nodes that `quorate up` has started, which have their homes
         // below the home of a cluster.
-        let cluster = home.dir().parent().filter(|it| it.join("cluster.json").exists());
-        let how = cluster.map_or_else(String::new, |it| {
-            format!(" with: {}", next_command::command_for_home(it, "down"))
+        let cluster = home.dir().parent().filter(|parent| parent.join("cluster.json").exists());
+        let how = cluster.map_or_else(String::new, |dir| {
+            format!(" with: {}", next_command::command_for_home(dir, "down"))
         });
         refuse!("{node} is running; stop it first{how}");
     };
     if !is_forced {
         check_quorum_after_restore(node, home, set_aside)?;
     }
+
     let present_data = aside::restore(home, &lock, &set_aside.name)?;
     println!("{node} has the data of member {} again", set_aside.member);
     if let Some(path) = present_data {
         println!("what was there is kept in {}", path.display());
     }
+
     println!(
         "If the cluster no longer lists member {}, the node says so at its next start and is \
          replaced again; the data is safe to look at with: quorate inspect {}",

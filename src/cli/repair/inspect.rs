@@ -90,53 +90,61 @@ struct LogView {
 
 pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let nodes = node_homes(&args.cluster, Intent::Read, args.path.as_deref())?;
-    let views = nodes.iter().map(|(n, h)| inspect_node(n, h)).collect::<Result<Vec<_>>>()?;
+    let views =
+        nodes.iter().map(|(node, home)| inspect_node(node, home)).collect::<Result<Vec<_>>>()?;
     let paragraphs: Vec<_> = views.iter().map(describe_node).collect();
     args.output.print(&views, || paragraphs.join(&String::new()))?;
-    let can_start = |v: &NodeView| {
-        matches!(v.data, "holds" | "empty") && v.log.as_ref().is_none_or(|l| l.damage.is_none())
+
+    let can_start = |view: &NodeView| {
+        matches!(view.data, "holds" | "empty")
+            && view.log.as_ref().is_none_or(|log| log.damage.is_none())
     };
     Ok(ExitCode::from(if views.iter().all(can_start) { 0 } else { EXIT_DEGRADED }))
 }
 
 fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
     let report = home.check_log()?;
+
     // The stamp is in the home, and a copy of it is in the data directory. If a user has moved only
     // the data directory here, only the copy is left. A node that a user starts by hand accepts the
     // copy, so its data is shown as usable. A node that `quorate up` starts does not accept it. The
     // latter has a `config.env`.
     let is_managed = home.config_env_path().exists();
-    let unverified = disk::find_unverified_data(home).ok().flatten().filter(|_| !is_managed);
-    let restorable_stamp =
-        unverified.and_then(|it| it.stamp_copy).filter(|_| !home.is_inside_data());
+    let restorable_stamp = match disk::find_unverified_data(home) {
+        Ok(Some(unverified)) if !is_managed && !home.is_inside_data() => unverified.stamp_copy,
+        _ => None,
+    };
     let disk = match &restorable_stamp {
         Some(copy) => Disk::Holds(copy.stamp.data_owner()),
         None => home.disk(),
     };
+
     // An error is ignored, because `home.disk()` has already reported a stamp that cannot be read.
     let stamp = home.read_stamp().ok().flatten();
+
     Ok(NodeView {
         node: node.clone(),
         home: home.dir().display().to_string(),
         running: home.is_locked()?,
         data: disk.word(),
         summary: disk_summary(&disk, stamp.as_ref(), report.as_ref()),
-        stamp: stamp.or(restorable_stamp.map(|it| it.stamp)).map(|it| {
-            let Stamp { cluster, member, incarnation, founding, .. } = it;
+        stamp: stamp.or(restorable_stamp.map(|copy| copy.stamp)).map(|stamp| {
+            let Stamp { cluster, member, incarnation, founding, .. } = stamp;
             StampView { cluster, member, incarnation, founding }
         }),
         log: report.map(LogView::from),
         bytes: home.data_bytes()?,
-        asides: aside::list(home)?.into_iter().map(|a| a.name).collect(),
+        asides: aside::list(home)?.into_iter().map(|set_aside| set_aside.name).collect(),
         last_exit: home.read_state()?.and_then(|state| state.exit),
     })
 }
 
 /// What was found on the disk of a node, as one sentence.
 fn disk_summary(disk: &Disk, stamp: Option<&Stamp>, report: Option<&WalReport>) -> String {
-    if let Some(defect) = report.and_then(|r| r.damage.as_ref()) {
+    if let Some(defect) = report.and_then(|report| report.damage.as_ref()) {
         return format!("damaged: {defect}; what follows cannot be read");
     }
+
     match disk {
         Disk::Unknown(why) | Disk::Foreign(why) => why.clone(),
         Disk::Empty => match stamp {
@@ -147,10 +155,12 @@ fn disk_summary(disk: &Disk, stamp: Option<&Stamp>, report: Option<&WalReport>) 
         Disk::Stale { log } => {
             let theirs = format!("the log is that of member {} of {}", log.member, log.cluster);
             match stamp {
-                Some(s) if s.member == log.member => {
+                Some(stamp) if stamp.member == log.member => {
                     format!("{theirs}, but of another incarnation than the home's stamp")
                 }
-                Some(s) => format!("{theirs}, the home's stamp is that of member {}", s.member),
+                Some(stamp) => {
+                    format!("{theirs}, the home's stamp is that of member {}", stamp.member)
+                }
                 None => format!("{theirs}, and the home has no stamp"),
             }
         }
@@ -164,23 +174,30 @@ fn describe_node(view: &NodeView) -> Vec<String> {
     let running = if view.running { " (running: read while it is written)" } else { "" };
     let mut lines = vec![format!("{}  {}{running}", view.node, view.summary)];
     let mut add = |key: &str, value: String| lines.push(format!("  {key:<12}{value}"));
+
     add("home", view.home.clone());
     add("data", format!("{}, {}", view.data, human_bytes(view.bytes)));
     if let Some(StampView { cluster, member, incarnation, founding }) = view.stamp {
-        let (owner, founding) = (format!("member {member}, cluster {cluster}"), or_dash(founding));
+        let owner = format!("member {member}, cluster {cluster}");
+        let founding = or_dash(founding);
         add("stamp", format!("{owner}, incarnation {incarnation}, bootstrap {founding}"));
     }
+
     if let Some(log @ LogView { last_index, commit_index, snapshot_index, term, .. }) = &view.log {
         let member = log.member.map_or("?".to_owned(), |id| id.to_string());
         add("log", format!("member {member}, {} records in {} files", log.records, log.segments));
         let entries = format!("last {last_index}, committed {commit_index}");
         add("indexes", format!("{entries}, snapshot {snapshot_index}, term {term}"));
-        let defects = [("cut short", &log.torn_tail), ("damage", &log.damage)];
-        for (key, defect) in defects.iter().filter_map(|(key, it)| Some((key, it.as_ref()?))) {
-            add(key, defect.to_string());
+        for (key, defect) in [("cut short", &log.torn_tail), ("damage", &log.damage)] {
+            if let Some(defect) = defect {
+                add(key, defect.to_string());
+            }
         }
     }
-    view.asides.iter().for_each(|name| add("set aside", name.clone()));
+
+    for name in &view.asides {
+        add("set aside", name.clone());
+    }
     if let Some(exit) = &view.last_exit {
         add("last end", format!("{}: {}", exit.kind, exit.detail));
     }
@@ -188,22 +205,25 @@ fn describe_node(view: &NodeView) -> Vec<String> {
 }
 
 impl From<WalReport> for LogView {
-    fn from(it: WalReport) -> Self {
+    fn from(report: WalReport) -> Self {
         // JSON takes no path that is not UTF-8.
-        let defect = |it: LogDefect| LogDefect { file: it.file.display().to_string().into(), ..it };
+        let defect = |defect: LogDefect| LogDefect {
+            file: defect.file.display().to_string().into(),
+            ..defect
+        };
         LogView {
-            cluster: it.ids.map(|ids| ids.cluster),
-            member: it.ids.map(|ids| ids.member),
-            segments: it.segments,
-            records: it.records,
-            bytes: it.bytes,
-            first_index: it.first_index,
-            last_index: it.last_index,
-            commit_index: it.commit,
-            snapshot_index: it.snapshot,
-            term: it.term,
-            torn_tail: it.torn_tail.map(defect),
-            damage: it.damage.map(defect),
+            cluster: report.ids.map(|ids| ids.cluster),
+            member: report.ids.map(|ids| ids.member),
+            segments: report.segments,
+            records: report.records,
+            bytes: report.bytes,
+            first_index: report.first_index,
+            last_index: report.last_index,
+            commit_index: report.commit,
+            snapshot_index: report.snapshot,
+            term: report.term,
+            torn_tail: report.torn_tail.map(defect),
+            damage: report.damage.map(defect),
         }
     }
 }
@@ -217,29 +237,34 @@ pub(in crate::cli) fn node_homes(
     intent: Intent,
     path: Option<&Path>,
 ) -> Result<Vec<(NodeName, NodeHome)>> {
+    let find_cluster_home = || cluster.to_home().find_cluster(intent).map(|(home, ..)| home);
     let Some(path) = path else {
-        return Ok(nodes_in(cluster.to_home().find_cluster(intent)?.0.dir()));
+        return Ok(nodes_in(find_cluster_home()?.dir()));
     };
+
     let is_name = path.components().count() == 1 && !path.is_absolute() && path != Path::new(".");
     // A single word is the name of a node, unless there is a directory with that name. If the user
     // also named a cluster, it is always the name of a node.
     if is_name && (cluster.is_given() || !path.is_dir()) {
-        let nodes = nodes_in(cluster.to_home().find_cluster(intent)?.0.dir());
-        let names: Vec<_> = nodes.iter().map(|(n, _)| n.to_string()).collect();
-        let selected = nodes.into_iter().find(|(n, _)| Path::new(&n.0) == path);
-        return selected.map(|it| vec![it]).ok_or_else(|| {
-            let (name, known) = (path.display(), names.join(", "));
+        let nodes = nodes_in(find_cluster_home()?.dir());
+        let names: Vec<_> = nodes.iter().map(|(name, _)| name.to_string()).collect();
+        let selected = nodes.into_iter().find(|(NodeName(name), _)| Path::new(name) == path);
+        let Some(selected) = selected else {
+            let known = names.join(", ");
             let known = if known.is_empty() { "none" } else { &known };
-            BadInput(format!("{name}: no such node here; there is {known}")).into()
-        });
+            refuse!("{}: no such node here; there is {known}", path.display());
+        };
+        return Ok(vec![selected]);
     }
+
     let path = std::path::absolute(path)?;
     if cluster.is_given() {
-        check_is_of_cluster(&path, cluster.to_home().find_cluster(intent)?.0.dir())?;
+        check_is_of_cluster(&path, find_cluster_home()?.dir())?;
     }
     if path.join("cluster.json").exists() {
         return Ok(nodes_in(&path));
     }
+
     let is_data_dir = path.join("member").is_dir()
         || path.join("log").is_dir()
         || path.join("quorate-stamp.json").exists();
@@ -250,6 +275,7 @@ pub(in crate::cli) fn node_homes(
     } else {
         refuse!("{}: neither a cluster's home, nor a node's, nor a data directory", path.display());
     };
+
     let named = if home.is_inside_data() { home.data_dir() } else { home.dir().to_owned() };
     Ok(vec![(node_name_from_path(&named), home)])
 }
@@ -263,6 +289,7 @@ fn check_is_of_cluster(path: &Path, cluster_home: &Path) -> Result<()> {
     if own_dirs.any(|dir| found.starts_with(dir)) {
         return Ok(());
     }
+
     refuse!(
         "{} does not belong to the cluster in {}; give only the path, or a node's name in its place",
         path.display(),
@@ -273,9 +300,10 @@ fn check_is_of_cluster(path: &Path, cluster_home: &Path) -> Result<()> {
 /// All nodes that have their homes in the home of this cluster, sorted by name.
 fn nodes_in(cluster_home: &Path) -> Vec<(NodeName, NodeHome)> {
     let entries = std::fs::read_dir(cluster_home).into_iter().flatten().flatten();
-    let paths = entries.map(|it| it.path()).filter(|it| is_node_home(it));
-    let mut nodes: Vec<_> = paths.map(|it| (node_name_from_path(&it), NodeHome::new(it))).collect();
-    nodes.sort_by(|a, b| a.0.cmp(&b.0));
+    let paths = entries.map(|entry| entry.path()).filter(|path| is_node_home(path));
+    let mut nodes: Vec<_> =
+        paths.map(|path| (node_name_from_path(&path), NodeHome::new(path))).collect();
+    nodes.sort_by(|(left, _), (right, _)| left.cmp(right));
     nodes
 }
 

@@ -48,6 +48,7 @@ impl ClusterCommand for Choice {
             cluster.whereabouts()
         );
         confirm(self.yes || !replacement.is_healthy, &question)?;
+
         cluster.replace(replacement, self.waits).await?;
         Ok(ExitCode::SUCCESS)
     }

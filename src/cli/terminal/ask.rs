@@ -11,7 +11,8 @@ pub(in crate::cli) struct Declined;
 
 /// Asks a yes-or-no question on the terminal, unless `-y` has answered it.
 pub(in crate::cli) fn confirm(has_said_yes: bool, question: &str) -> Result<()> {
-    let (prompt, refusal) = (format!("{question} [y/N]"), format!("{question} Nobody"));
+    let prompt = format!("{question} [y/N]");
+    let refusal = format!("{question} Nobody");
     if has_said_yes { Ok(()) } else { ask(&prompt, &["y", "Y", "yes"], &refusal) }
 }
 
@@ -30,6 +31,7 @@ fn ask(prompt: &str, accepted: &[&str], refusal: &str) -> Result<()> {
     if !stdin().is_terminal() {
         refuse!("{refusal} can be asked here; say yes with -y");
     }
+
     eprint!("{prompt} ");
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;

@@ -51,12 +51,12 @@ impl LogQueue {
 
     /// Waits until all lines are written, but no longer than `limit`.
     pub(in crate::cli) fn drain(&self, limit: Duration) {
-        self.changed.wait_while_for(&mut self.state.lock(), |it| it.bytes > 0, limit);
+        self.changed.wait_while_for(&mut self.state.lock(), |state| state.bytes > 0, limit);
     }
 
     fn write_next(&self, output: &impl Fn(&[u8])) {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |it| it.lines.is_empty());
+        self.changed.wait_while(&mut state, |state| state.lines.is_empty());
         let line = state.lines.pop_front().unwrap_or_default();
         drop(state);
         output(&line);
@@ -71,6 +71,7 @@ impl LogQueue {
             tracing::warn!(lines, "the log could not be written for a while, and lacks lines");
             state = self.state.lock();
         }
+
         state.is_behind &= !state.lines.is_empty();
         self.changed.notify_all();
     }
@@ -83,11 +84,13 @@ impl Write for &LogQueue {
             state.dropped_lines += 1;
             return Ok(line.len());
         }
+
         state.bytes += line.len();
         state.lines.push_back(line.to_vec());
         self.changed.notify_all();
+
         if !state.is_behind {
-            self.changed.wait_while_for(&mut state, |it| it.bytes > 0, MAX_WAIT);
+            self.changed.wait_while_for(&mut state, |state| state.bytes > 0, MAX_WAIT);
             state.is_behind = state.bytes > 0;
         }
         Ok(line.len())
@@ -107,11 +110,13 @@ mod tests {
         let written = Arc::new(Mutex::new(Vec::new()));
         let output = Arc::clone(&written);
         let queue = LogQueue::start(move |line| output.lock().push(line[0])).unwrap();
+
         let hang = written.lock();
         for number in 0..100 {
             (&*queue).write_all(&vec![number; MAX_QUEUED_BYTES / 4]).unwrap();
         }
         assert_eq!(queue.state.lock().dropped_lines, 96);
+
         drop(hang);
         queue.drain(Duration::from_secs(60));
         (&*queue).write_all(&[7]).unwrap();

@@ -54,10 +54,12 @@ const MODULE_TARGETS: &[(&str, &str)] = &[
 
 /// Lets a filter name a crate as a module, such as `quorate::engine::raft=debug`.
 fn with_crate_targets(filter: &str) -> String {
-    let split = |it: &str| it.find(['=', '[']).unwrap_or(it.len());
-    let mut given: Vec<_> = filter.split(',').map(|it| it.split_at(split(it))).collect();
+    let split = |directive: &str| directive.find(['=', '[']).unwrap_or(directive.len());
+    let mut given: Vec<_> =
+        filter.split(',').map(|directive| directive.split_at(split(directive))).collect();
     // The last directive for a target applies, and that has to be the most specific one.
     given.sort_by_key(|(name, _)| name.len());
+
     let mut directives = Vec::new();
     for (name, rest) in given.into_iter().filter(|(name, _)| name.starts_with("quorate::")) {
         let inner = MODULE_TARGETS.iter().filter(|(module, _)| module.starts_with(name));
@@ -66,6 +68,7 @@ fn with_crate_targets(filter: &str) -> String {
             Some(format!("{target}{}{rest}", name.strip_prefix(module)?))
         }));
     }
+
     directives.push(filter.to_owned());
     directives.join(",")
 }
@@ -82,10 +85,11 @@ pub(in crate::cli) fn init(log: &LogSettings) {
     // of the libraries.
     let filter = std::env::var("QUORATE_LOG")
         .ok()
-        .and_then(|it| EnvFilter::try_new(with_crate_targets(&it)).ok())
+        .and_then(|given| EnvFilter::try_new(with_crate_targets(&given)).ok())
         .unwrap_or_else(|| EnvFilter::new(format!("{level},{LIBRARY_LEVELS}")));
+
     let is_terminal =
-        log.outputs.iter().all(|it| *it == LogOutput::Stderr) && io::stderr().is_terminal();
+        log.outputs.iter().all(|output| *output == LogOutput::Stderr) && io::stderr().is_terminal();
     let mut failed_outputs = Vec::new();
     // Errors while logging are ignored. By default they are printed to standard error, which panics
     // if that is a closed pipe. A member would then stop because the reader of its log has ended.
@@ -99,6 +103,7 @@ pub(in crate::cli) fn init(log: &LogSettings) {
     } else {
         builder.with_target(false).with_ansi(is_terminal).try_init()
     };
+
     if log.json {
         std::panic::set_hook(Box::new(|panic| {
             let place = panic.location().map_or_else(String::new, ToString::to_string);
@@ -107,6 +112,7 @@ pub(in crate::cli) fn init(log: &LogSettings) {
             tracing::error!(thread, place, "panicked: {what}");
         }));
     }
+
     for message in &failed_outputs {
         print_warning(log, message);
     }
@@ -141,6 +147,7 @@ pub(in crate::cli) fn log_exit(log: &LogSettings, exit: &Exit) {
     let Exit { kind, member, detail, .. } = exit;
     let report = json!({ "exit": kind, "code": kind.code(), "member": member, "detail": detail });
     line.extend(report.as_object().cloned().unwrap_or_default());
+
     if let Some(queue) = QUEUE.get() {
         queue.drain(DRAIN_TIMEOUT);
     }
@@ -154,6 +161,7 @@ fn put_common_fields(line: &mut Map<String, Value>, level: &str, module: &str, m
     let mut time = String::new();
     // Writing to a String cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+
     line.insert("level".to_owned(), level.to_lowercase().into());
     line.insert("ts".to_owned(), time.into());
     line.insert("caller".to_owned(), module.replace("::", "/").into());
@@ -179,6 +187,7 @@ fn open_outputs(outputs: &[LogOutput], failed_outputs: &mut Vec<String>) -> BoxM
             }
         },
     };
+
     let writers = outputs.iter().map(open);
     let writer = writers.reduce(|writer, next| BoxMakeWriter::new(writer.and(next)));
     writer.unwrap_or_else(|| BoxMakeWriter::new(io::stderr))

@@ -53,8 +53,11 @@ pub(in crate::cli) fn table<const N: usize>(
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> Vec<String> {
     let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|it| it[column].chars().count()).max().unwrap_or(0);
-    let columns: Vec<_> = (0..N).map(|it| (it, width(it))).filter(|it| it.1 > 0).collect();
+    let width =
+        |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths = (0..N).map(|column| (column, width(column)));
+    let columns: Vec<_> = widths.filter(|&(_, width)| width > 0).collect();
+
     let line = |row: &[String; N]| {
         let cells = columns.iter().map(|&(column, width)| format!("{:width$}", row[column]));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
@@ -63,7 +66,7 @@ pub(in crate::cli) fn table<const N: usize>(
 }
 
 pub(in crate::cli) fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// A number with a noun whose plural ends with an s, such as `1 key` or `2 keys`.

@@ -16,15 +16,15 @@ use crate::cli::prelude::*;
 /// The lines of a table with one row for each member. The first line is the header, and a star
 /// marks the leader.
 pub(crate) fn member_table(members: &[MemberView]) -> Vec<String> {
-    let rows = members.iter().map(|it| {
+    let rows = members.iter().map(|member| {
         [
-            format!("{} {}", if it.leader { "*" } else { " " }, it.node),
-            or_dash(it.member),
-            or_dash(it.role.map(role_word)),
-            it.health.to_owned(),
-            or_dash(it.revision),
-            or_dash(it.bytes_in_use.map(human_bytes)),
-            it.note.clone(),
+            format!("{} {}", if member.leader { "*" } else { " " }, member.node),
+            or_dash(member.member),
+            or_dash(member.role.map(role_word)),
+            member.health.to_owned(),
+            or_dash(member.revision),
+            or_dash(member.bytes_in_use.map(human_bytes)),
+            member.note.clone(),
         ]
     });
     table(["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "NOW"], rows)
@@ -51,7 +51,7 @@ pub(crate) fn problem_lines(problem: &ProblemView) -> Vec<String> {
     let mut lines = vec![labelled(label, &cause)];
     for remedy in &problem.remedies {
         lines.push(labelled("  remedy", &remedy.text));
-        lines.extend(remedy.command.iter().map(|it| format!("{:14}{it}", "")));
+        lines.extend(remedy.command.iter().map(|command| format!("{:14}{command}", "")));
     }
     lines.push(labelled("  runbook", &format!("{} ({})", problem.runbook, problem.reason)));
     lines
@@ -70,7 +70,9 @@ pub(crate) fn wrap_words<'a>(
     for word in words {
         match lines.last_mut() {
             None => lines.push(format!("{first}{word}")),
-            Some(it) if it.chars().count() + word.chars().count() < width => it.extend([" ", word]),
+            Some(line) if line.chars().count() + word.chars().count() < width => {
+                line.extend([" ", word]);
+            }
             Some(_) => lines.push(format!("{blank}{word}")),
         }
     }
@@ -85,23 +87,29 @@ pub(crate) fn screen_size() -> (usize, u16) {
 
 /// `None` if standard output goes to a file or a pipe.
 pub(crate) fn terminal_width() -> Option<usize> {
-    stdout().is_terminal().then(|| screen_size().0)
+    if !stdout().is_terminal() {
+        return None;
+    }
+    let (width, _) = screen_size();
+    Some(width)
 }
 
 /// Whether standard input is a terminal of which this process is in the foreground. In the background,
 /// reading it or changing its modes would stop the process.
 pub(crate) fn has_keyboard() -> bool {
-    rustix::termios::tcgetpgrp(stdin()).is_ok_and(|it| it == rustix::process::getpgrp())
+    rustix::termios::tcgetpgrp(stdin())
+        .is_ok_and(|foreground| foreground == rustix::process::getpgrp())
 }
 
 /// Colours the column HEALTH of a [`member_table`], if standard output is a terminal that supports colours,
 /// and the user has not set `NO_COLOR` (<https://no-color.org>).
 pub(crate) fn with_colours(table: Vec<String>) -> Vec<String> {
-    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty())
-        || std::env::var_os("TERM").is_some_and(|it| it == "dumb");
-    match table.first().and_then(|it| it.find("HEALTH")) {
+    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+        || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+
+    match table.first().and_then(|header| header.find("HEALTH")) {
         Some(start) if stdout().is_terminal() && !is_refused => {
-            table.iter().map(|it| colour_health(it, start)).collect()
+            table.iter().map(|line| colour_health(line, start)).collect()
         }
         _ => table,
     }
@@ -128,7 +136,8 @@ pub(in crate::cli) fn role_word(role: Role) -> &'static str {
 
 /// The line that `quorate up` prints when the cluster has reached its desired state.
 pub(crate) fn ready_sentence(counts: MemberCounts, members: &[MemberView]) -> String {
-    let leader = members.iter().find(|m| m.leader).map_or("none", |m| m.node.as_str());
+    let leader =
+        members.iter().find(|member| member.leader).map_or("none", |member| member.node.as_str());
     format!(
         "ready: {} of {} voters healthy, quorum {}, leader {leader}",
         counts.healthy, counts.voters, counts.quorum
@@ -143,17 +152,21 @@ pub(in crate::cli) fn security_lines(
     let mut lines = Vec::new();
     if let Some(AuthStatus { enabled, phase, users, roles, problem, .. }) = auth {
         let switch = if *enabled { "enabled" } else { "disabled" };
-        let problem = problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
-        let (users, roles) = (users.len(), roles.len());
+        let problem = problem.as_ref().map(|problem| format!("; {problem}")).unwrap_or_default();
+        let users = users.len();
+        let roles = roles.len();
         let text = format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}");
         lines.push(("auth", text));
     }
-    if let Some(it) = backup {
-        lines.push(("backup", it.describe()));
-        let events = [&it.last_full, &it.last_drill, &it.last_gap];
+
+    if let Some(backup) = backup {
+        lines.push(("backup", backup.describe()));
+        let events = [&backup.last_full, &backup.last_drill, &backup.last_gap];
         for (label, event) in ["last full", "last drill", "last gap"].into_iter().zip(events) {
             lines.extend(
-                event.iter().map(|it| (label, format!("{:.19}Z, {}", it.time, it.summary))),
+                event
+                    .iter()
+                    .map(|event| (label, format!("{:.19}Z, {}", event.time, event.summary))),
             );
         }
     }

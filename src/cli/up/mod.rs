@@ -84,23 +84,27 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
-    args.member_user.take_if(|it| it.is_empty());
+    args.member_user.take_if(|user| user.is_empty());
     // The input is checked before anything is written, so that an error changes nothing.
     if args.file.is_none() {
         args.file = homes::last_cluster_file(args.home.home.as_deref())?;
     }
+
     // An agent takes no pipe, which can be read only once, and has no directory for the mark.
-    let is_regular = |it: &&Path| *it != "-" && it.metadata().ok().is_none_or(|it| it.is_file());
+    let is_regular = |path: &&Path| {
+        *path != "-" && path.metadata().ok().is_none_or(|metadata| metadata.is_file())
+    };
     if let Some(file) = args.file.as_deref().filter(is_regular)
         && let Some(home) = agent::find_care_home(file, &args.home)?
     {
         let mut screen = Screen::new(&home);
-        let mut show = |it: Event<'_>| screen.show(it);
+        let mut show = |event: Event<'_>| screen.show(event);
         return match block_on(external::agent::run(&home, file, args.metrics_listen, &mut show))? {
             End::HomeLost(lost) => Err(lost.into()),
             End::Stopped | End::Renamed => Ok(ExitCode::SUCCESS),
         };
     }
+
     while let Some(file) = args.file.as_deref().filter(is_regular)
         && let Some(home) = agent::find_home(file, &args.home)?
     {
@@ -108,6 +112,7 @@ pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
             return Ok(code);
         }
     }
+
     // Otherwise a new local cluster would start, and look like the one that was to be recovered.
     if args.trust_data {
         refuse!("--trust-data is for the agent of a host; name its cluster file with -f");
@@ -123,6 +128,7 @@ fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> Result<Option<Exit
     if args.member_user.is_some() && !rustix::process::geteuid().is_root() {
         refuse!("only root can run the node as another user; use sudo, or leave --member-user out");
     }
+
     let call = AgentCall {
         file,
         engine: args.engine.as_deref(),
@@ -130,8 +136,9 @@ fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> Result<Option<Exit
         trusts_data: args.trust_data,
         metrics_address: args.metrics_listen,
     };
+
     let mut screen = Screen::new(home);
-    let end = block_on(hosts::run::run(home, call, &mut |it| screen.show(it)))?;
+    let end = block_on(hosts::run::run(home, call, &mut |event| screen.show(event)))?;
     Ok(match end {
         End::Stopped => Some(ExitCode::SUCCESS),
         End::HomeLost(lost) => {
@@ -151,6 +158,7 @@ async fn run_on_this_machine(args: Args) -> Result<ExitCode> {
         let what = "is the home of one host among several; name its regular cluster file with -f";
         refuse!("{} {what}", home.dir().display());
     }
+
     let found = &mut show_finding;
     let mut start = Start::check(loaded, home, args.engine.as_deref(), found)?;
     let mut signals = StopSignals::new()?;
@@ -158,6 +166,7 @@ async fn run_on_this_machine(args: Args) -> Result<ExitCode> {
         checked = start.check_settings_and_addresses(found) => checked?,
         () = signals.wait_for_signal() => return Ok(ExitCode::SUCCESS),
     }
+
     if args.file.is_none() && start.is_new {
         // `quorate up` without a file starts the default cluster. A user who meant to start
         // another cluster of this directory again is told how.
@@ -167,20 +176,24 @@ async fn run_on_this_machine(args: Args) -> Result<ExitCode> {
             );
         }
     }
+
     start.lock_home(found)?;
     let home = start.home.clone();
     if args.home.home.is_some() {
         known_clusters::remove_hints_to_copies(&home);
     }
+
     let mut screen = Screen::new(&home);
     let (end, invocation) =
-        Box::pin(start.run(args.metrics_listen, signals, &mut |it| screen.show(it))).await?;
+        Box::pin(start.run(args.metrics_listen, signals, &mut |event| screen.show(event))).await?;
+
     let command = |home: &ClusterHome| next_command::up(home, &name, Some(&invocation));
     let End::HomeLost(lost) = end else {
         let command = command(&home);
         screen.print_event(&format!("stopped; start the members again with: {command}"));
         return Ok(ExitCode::SUCCESS);
     };
+
     screen.print_final_event(&format!("{lost}; this `quorate up` ends and touches nothing more"));
     if let Some(moved) = home.moved_to() {
         let command = command(&ClusterHome::new(moved));
@@ -194,22 +207,25 @@ async fn run_on_this_machine(args: Args) -> Result<ExitCode> {
 /// Tells how to end the processes that still run after their home was deleted, if there are any.
 fn describe_left_processes(home: &ClusterHome) -> Option<String> {
     let mut left = discover_processes_in(home.dir());
-    left.retain(|it| it.is_home_deleted);
-    let pids: Vec<_> = left.iter().map(|it| it.process.pid.to_string()).collect();
-    (!left.is_empty()).then(|| {
-        format!(
-            "still running, with what is left of the data: {}; end them with: kill {}",
-            describe_processes(&left),
-            pids.join(" ")
-        )
-    })
+    left.retain(|found| found.is_home_deleted);
+    if left.is_empty() {
+        return None;
+    }
+
+    let pids: Vec<_> = left.iter().map(|found| found.process.pid.to_string()).collect();
+    Some(format!(
+        "still running, with what is left of the data: {}; end them with: kill {}",
+        describe_processes(&left),
+        pids.join(" ")
+    ))
 }
 
 /// The error for a new cluster with an address that this running member already uses. It tells the
 /// user which command to run instead.
 pub(super) fn describe_address_in_use(member: &ExistingMember) -> String {
-    let pid = member.holder.as_ref().map(|it| it.0);
-    let process = discover_processes().into_iter().find(|it| Some(it.process.pid) == pid);
+    let pid = member.holder.as_ref().map(|(pid, ..)| *pid);
+    let process = discover_processes().into_iter().find(|found| Some(found.process.pid) == pid);
+
     let fix = match process {
         Some(node) if node.is_home_deleted => format!(
             "it runs for {}, which was deleted; end it with: {}",
@@ -218,7 +234,8 @@ pub(super) fn describe_address_in_use(member: &ExistingMember) -> String {
         ),
         Some(node) => {
             let other = ClusterHome::new(&node.home);
-            let name = other.read_record().ok().flatten().map(|it| it.name).unwrap_or_default();
+            let name =
+                other.read_record().ok().flatten().map(|record| record.name).unwrap_or_default();
             let command = next_command::up(&other, &name, other.last_invocation().as_ref());
             format!("it runs for {}; go on with that cluster: {command}", node.home.display())
         }

@@ -60,7 +60,8 @@ impl Screen {
         match event {
             Event::Finding(finding) => eprintln!("{finding}"),
             Event::AwaitingMount(timeout) => {
-                let (home, seconds) = (self.home.display(), timeout.as_secs());
+                let home = self.home.display();
+                let seconds = timeout.as_secs();
                 self.redraw(Some(&format!(
                     "this host has had a home in {home}, which is missing; waiting {seconds} s for \
                      its disk to be mounted"
@@ -93,7 +94,8 @@ impl Screen {
     /// Prints the first lines, which name the cluster and its home.
     fn show_start(&mut self, wanted: &Wanted) {
         self.set_wanted(wanted);
-        let (home, nodes) = (self.home.clone(), count(wanted.nodes.len(), "node"));
+        let home = self.home.clone();
+        let nodes = count(wanted.nodes.len(), "node");
         self.print_event(&format!("{}: {nodes}, home {}", wanted.name, home.display()));
         self.print_event(&format!("live page: quorate ui --home {}", shell_quote(&home)));
     }
@@ -115,6 +117,7 @@ impl Screen {
             };
             self.show_state("TLS", cert::describe_tls(tls));
         }
+
         for (label, text) in view::security_lines(auth.as_ref(), backup.as_ref()) {
             self.show_state(label, text);
         }
@@ -124,14 +127,20 @@ impl Screen {
         const LABEL: &str = "store";
         let problem = report.store_problem.as_ref();
         let is_external = matches!(report.platform, Platform::External(_));
-        let problem = problem.map(|it| {
+        let problem = problem.map(|problem| {
             // Only the report has the remedies for the owner of external members.
-            let reported = report.problem(it.kind()).filter(|_| is_external).cloned();
-            (it, with_runbook(&reported.unwrap_or_else(|| it.problem()).render(&report.platform)))
+            let reported = report.problem(problem.kind()).filter(|_| is_external).cloned();
+            (
+                problem,
+                with_runbook(
+                    &reported.unwrap_or_else(|| problem.problem()).render(&report.platform),
+                ),
+            )
         });
+
         match problem {
             // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
-            Some((it, text)) if it.refuses_writes() => {
+            Some((problem, text)) if problem.refuses_writes() => {
                 let export = self.export_line();
                 self.show_state(LABEL, format!("writes are refused: {text}\n{export}"));
             }
@@ -162,13 +171,15 @@ impl Screen {
             self.print_event(&change.to_string());
         }
         self.show_services(&turn.report.services, spec);
-        if let Platform::External(it) = &turn.report.platform {
-            self.endpoints.clone_from(&it.endpoints);
-            format!(" {}", it.variables).trim_end().clone_into(&mut self.tls_variables);
+        if let Platform::External(external) = &turn.report.platform {
+            self.endpoints.clone_from(&external.endpoints);
+            format!(" {}", external.variables).trim_end().clone_into(&mut self.tls_variables);
         }
+
         let table = view::member_table(members);
         let has_table_changed = table != self.table;
         self.table = table;
+
         self.report_exits(&turn.seen);
         if turn.seen.members.known().is_some() {
             self.show_store(&turn.report);
@@ -176,6 +187,7 @@ impl Screen {
                 self.show_state("move", moves.without_figures().to_string());
             }
         }
+
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {
                 if !self.is_ready_announced && turn.report.is_ready() {
@@ -193,9 +205,11 @@ impl Screen {
                 self.print_unless_repeated(&format!("{step}: not now, {why}"));
             }
         }
+
         // Under a flood of writes, the agent of external members compacts every few seconds.
-        if !matches!((&turn.report.platform, &turn.step), (Platform::External(_), Step::Upkeep(_)))
-        {
+        let is_external_upkeep =
+            matches!((&turn.report.platform, &turn.step), (Platform::External(_), Step::Upkeep(_)));
+        if !is_external_upkeep {
             self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
         }
         if has_table_changed {
@@ -210,8 +224,9 @@ impl Screen {
             if matches!(node.health, Health::Answers { has_leader: true, .. }) {
                 self.reported_exits.remove(name);
             }
+
             let is_failure = |kind| !matches!(kind, ExitKind::Clean | ExitKind::Removed);
-            let Some(exit) = node.exit.as_ref().filter(|e| is_failure(e.kind)) else {
+            let Some(exit) = node.exit.as_ref().filter(|exit| is_failure(exit.kind)) else {
                 continue;
             };
             let reason = (exit.kind, exit.detail.clone());
@@ -224,8 +239,10 @@ impl Screen {
 
     /// Prints one line that begins with the time of day in UTC.
     pub(super) fn print_event(&mut self, text: &str) {
-        let seconds = Clock.now().0 / 1000 % 86_400;
-        let [hours, minutes, seconds] = [seconds / 3600, seconds / 60 % 60, seconds % 60];
+        let second_of_day = Clock.now().0 / 1000 % 86_400;
+        let hours = second_of_day / 3600;
+        let minutes = second_of_day / 60 % 60;
+        let seconds = second_of_day % 60;
         self.redraw(Some(&format!("{hours:02}:{minutes:02}:{seconds:02}  {text}")));
     }
 
@@ -248,12 +265,13 @@ impl Screen {
             0 => String::new(),
             lines => format!("{}{}", MoveToPreviousLine(lines), Clear(ClearType::FromCursorDown)),
         };
-        text.extend(line.into_iter().flat_map(|it| [it, "\n"]));
+        text.extend(line.into_iter().flat_map(|line| [line, "\n"]));
         if let Some(width) = view::terminal_width() {
-            let cut = self.table.iter().map(|it| it.chars().take(width - 1).collect());
-            text.extend(view::with_colours(cut.collect()).into_iter().map(|it| it + "\n"));
+            let cut = self.table.iter().map(|row| row.chars().take(width - 1).collect());
+            text.extend(view::with_colours(cut.collect()).into_iter().map(|row| row + "\n"));
             self.drawn_lines = u16::try_from(self.table.len()).unwrap_or(u16::MAX);
         }
+
         // Errors are ignored, because `up` has to manage the members also after its terminal was
         // closed.
         let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());

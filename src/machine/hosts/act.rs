@@ -64,7 +64,9 @@ impl HostAgent {
         observation: &HostObservation,
         step: &Step,
     ) -> Result<(), Outcome> {
-        let (survey, now) = (&observation.survey, Clock.steady_now());
+        let survey = &observation.survey;
+        let now = Clock.steady_now();
+
         let authorize_as_lead = || {
             if survey.leading_term().is_some() && !observation.is_spec_committed {
                 return Err(not_now("the agents of most voters do not confirm the spec in force"));
@@ -77,6 +79,7 @@ impl HostAgent {
             Some(_) => Ok(()),
             None => Err(not_now("that is up to the agent on its host")),
         };
+
         match Actor::of(step) {
             Actor::Nobody => Ok(()),
             Actor::NodeAgent => check_own_node(),
@@ -91,13 +94,15 @@ impl HostAgent {
                     return Err(not_now("the lead agent has not permitted it yet"));
                 }
                 // The permit was read in this survey, so its limit is also that of the observation.
-                let is_in_time = TIMING.is_permit_valid(survey.begun_at, now);
-                is_in_time.then_some(()).ok_or_else(|| not_now(Delay::OldObservation.to_string()))
+                if !TIMING.is_permit_valid(survey.begun_at, now) {
+                    return Err(not_now(Delay::OldObservation.to_string()));
+                }
+                Ok(())
             }
         }
     }
 
-    /// Has the local executor carry out a step that is authorized.
+    /// Has [`LocalNodes`](crate::machine::nodes::LocalNodes) carry out a step that is authorized.
     pub(super) async fn perform(
         &mut self,
         observation: &HostObservation,
@@ -105,7 +110,9 @@ impl HostAgent {
     ) -> Result<Outcome, HostError> {
         let survey = &observation.survey;
         let Some(step) = step_for_this_host(survey, step) else { return Ok(Outcome::Done) };
-        let (seen, wanted) = (&observation.observed, self.wanted_for_own_nodes(survey));
+        let seen = &observation.observed;
+        let wanted = self.wanted_for_own_nodes(survey);
+
         match &step {
             Step::Found { nodes, founding: Some(id) } => {
                 return self.start_founders(nodes, *id).await;
@@ -126,6 +133,7 @@ impl HostAgent {
             Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
             _ => {}
         }
+
         let outcome = self.local.change_nodes(&wanted, seen, &step).await;
         self.observer.source.lock().nodes.stopping = None;
         Ok(outcome?)
@@ -139,6 +147,7 @@ impl HostAgent {
         wanted.nodes.retain(|name, _| {
             !survey.own_nodes.contains_key(name) || own_name(survey, name).is_some()
         });
+
         // Without a quorum no new spec can come into force, so a setting that has stopped the
         // cluster could otherwise never be taken back (safety 33).
         if survey.members.known().is_none()
@@ -153,9 +162,12 @@ impl HostAgent {
 
     /// The spec in this host's file, if the file was changed since the spec in force was adopted.
     pub(super) fn changed_file(&self) -> Option<HostSpec> {
+        if self.file_problem.is_some() {
+            return None;
+        }
+
         let host = &self.observer.host;
-        let in_force = host.spec.as_ref().filter(|_| self.file_problem.is_none())?;
-        let mut changed = host.file.proposed_after(in_force)?;
+        let mut changed = host.file.proposed_after(host.spec.as_ref()?)?;
         changed.wanted.follow_defaults(self.observer.spec().wanted.defaults);
         changed.wanted.follow_default_quota(&changed.given, self.observer.default_quota_bytes());
         Some(changed)
@@ -167,7 +179,7 @@ impl HostAgent {
         survey: &Survey,
         nodes: &[StartNode],
     ) -> Result<Option<Outcome>, HostError> {
-        if nodes.iter().all(|it| self.local.is_in_backoff(&it.node, Clock.steady_now())) {
+        if nodes.iter().all(|start| self.local.is_in_backoff(&start.node, Clock.steady_now())) {
             if self.observer.spec().is_releasing {
                 return Ok(Some(not_now(
                     "it does not run yet; if this lasts, see `journalctl -u etcd`",
@@ -175,23 +187,25 @@ impl HostAgent {
             }
             return Ok(Some(not_now("it was started a moment ago")));
         }
+
         if survey.members.known().is_none()
             && survey.pages.values().any(Result::is_err)
             && Clock.steady_now().since(self.started_at) < PAGES_TIMEOUT_MS
         {
             return Ok(Some(not_now("not all agents have answered yet")));
         }
+
         for StartNode { node, member, .. } in nodes {
-            let known =
-                self.observer.host.members.get(member).filter(|_| !self.options.trusts_data);
-            let home = self.observer.home.node_home(node);
-            if let Some(index) = known.map(|it| it.acknowledged_index).filter(|it| *it > 0)
-                && self.short_logs.check(home, *member, index).await?
-            {
-                return Ok(Some(not_now(format!("{node} holds older data"))));
-            }
             if self.options.trusts_data {
                 self.events.push(format!("--trust-data: {node} starts even if its data is older"));
+                continue;
+            }
+
+            let home = self.observer.home.node_home(node);
+            let index =
+                self.observer.host.members.get(member).map_or(0, |known| known.acknowledged_index);
+            if index > 0 && self.short_logs.check(home, *member, index).await? {
+                return Ok(Some(not_now(format!("{node} holds older data"))));
             }
         }
         Ok(None)
@@ -201,8 +215,9 @@ impl HostAgent {
         &mut self,
         step: &FoundingStep,
     ) -> Result<Outcome, HostError> {
-        let (first, wanted) =
-            (self.observer.spec().to_first(), self.observer.spec().wanted.clone());
+        let first = self.observer.spec().to_first();
+        let wanted = self.observer.spec().wanted.clone();
+
         // Each host asks, because a directory may be another store on each.
         if matches!(step, FoundingStep::Draw | FoundingStep::Join(_))
             && let Some(refusal) =
@@ -210,6 +225,7 @@ impl HostAgent {
         {
             return Ok(refusal);
         }
+
         let founding = match step {
             FoundingStep::Other(_) => return Ok(Outcome::Done),
             FoundingStep::Start(nodes, id) => return self.start_founders(nodes, *id).await,
@@ -234,6 +250,7 @@ impl HostAgent {
                 self.local.with_restore_status(draw_founding(&wanted)?)
             }
         };
+
         self.observer.record.founding = Some(founding);
         self.observer.host.spec = Some(first);
         self.persist()?;
@@ -271,7 +288,7 @@ pub(super) fn permit_of_lead_agent(survey: &Survey) -> Option<MemberId> {
 /// The name in this host's home of the node that the planner calls `name`; `None` if that node is
 /// on another host.
 fn own_name(survey: &Survey, name: &NodeName) -> Option<NodeName> {
-    let place = survey.places.get(name).filter(|it| survey.is_own(it))?;
+    let place = survey.places.get(name).filter(|place| survey.is_own(place))?;
     survey.own_nodes.contains_key(&place.node).then(|| place.node.clone())
 }
 
@@ -287,8 +304,9 @@ fn step_for_this_host(survey: &Survey, step: &Step) -> Option<Step> {
             (!nodes.is_empty()).then_some(Step::Found { nodes, founding: *founding })
         }
         Step::Start { nodes } => {
-            let nodes =
-                nodes.iter().filter_map(|it| Some(StartNode { node: own(&it.node)?, ..*it }));
+            let nodes = nodes
+                .iter()
+                .filter_map(|start| Some(StartNode { node: own(&start.node)?, ..*start }));
             let nodes: Vec<_> = nodes.collect();
             (!nodes.is_empty()).then_some(Step::Start { nodes })
         }

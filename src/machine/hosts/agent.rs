@@ -112,10 +112,12 @@ impl HostAgent {
         if recorded.is_none() {
             home.write_record(&new_record)?;
         }
+
         let mut local = LocalNodes::new(home, options.engine.clone());
         local.member_user = options.member_user;
         observer.source.lock().nodes.member_user = options.member_user;
         observer.source.lock().nodes.supervise(&options.engine, local.shared_exits());
+
         let mut agent = HostAgent {
             stored_host: observer.host.clone(),
             stored_record: recorded.unwrap_or(new_record),
@@ -142,6 +144,7 @@ impl HostAgent {
             last_observation: None,
             instance: getrandom::u32()?,
         };
+
         agent.events = agent.describe_ignored_user();
         agent.delete_recovery_drafts();
         agent.set_file(file);
@@ -153,7 +156,7 @@ impl HostAgent {
         &self.observer
     }
 
-    /// The executor for the nodes of this host.
+    /// What starts and stops the nodes of this host.
     pub fn local(&self) -> &LocalNodes {
         &self.local
     }
@@ -181,8 +184,9 @@ impl HostAgent {
     pub fn set_file(&mut self, file: Result<HostSpec, String>) {
         let host = &mut self.observer.host;
         self.file_problem = file.as_ref().err().cloned();
-        if let Some(HostSpec { text, .. }) = file.ok().filter(|it| it.text != host.file.text) {
-            host.file = Proposal { text, against: host.spec.as_ref().map(|it| it.number) };
+        if let Some(HostSpec { text, .. }) = file.ok().filter(|spec| spec.text != host.file.text) {
+            host.file =
+                Proposal { text, against: host.spec.as_ref().map(|in_force| in_force.number) };
         }
         self.publish_page();
     }
@@ -200,19 +204,23 @@ impl HostAgent {
         self.observer.update_own_addresses().await?;
         self.look_for_etcd_to_adopt().await?;
         self.renew_certificates();
+
         self.problems =
             Vec::from_iter(self.server.follow(&self.observer, &self.options.metrics).await);
         let shared = self.local.refresh_shared_files(&self.observer.spec().wanted);
         self.problems.extend(shared.err().map(|error| with_causes(&error)));
         self.problems.extend(self.check_user_change());
         self.note_installed_programs();
+
         let observation = self.observer.observe().await?;
         let clients = &self.observer.surveyor.clients;
         self.local.client = self.local.client.clone().with_credentials(clients.credentials.clone());
         self.problems.extend(clients.password_problem.clone());
         self.follow_rollout(&observation.observed);
         self.services.note_other_hosts(&observation.survey);
-        let (survey, now) = (&observation.survey, observation.observed.now);
+
+        let survey = &observation.survey;
+        let now = observation.observed.now;
         self.observer.interpreter.history.record_times.drop_expired(&mut self.observer.record, now);
         self.observer.source.lock().authority.observe(survey.leading_term(), now);
         self.leader_watch.observe(survey, now);
@@ -222,19 +230,21 @@ impl HostAgent {
         Box::pin(self.follow_engine_change(survey)).await;
         let adopted = self.follow_adoption().await;
         self.problems.extend(adopted.err().map(|error| with_causes(&error)));
+
         self.lockout = match &survey.members {
             ReadResult::Refused(why) => Some(why.to_string()),
             ReadResult::Known(_) | ReadResult::Unknown(_) => None,
         };
         let has_quorum = survey.members.known().is_some();
         self.has_quorum = has_quorum;
-        if has_quorum && survey.own_nodes.values().all(|it| it.process != Process::Stopped) {
+        if has_quorum && survey.own_nodes.values().all(|node| node.process != Process::Stopped) {
             self.options.trusts_data = false;
         }
         if observation.is_founded() && !survey.own_nodes.is_empty() {
             let written = self.options.mark.write(self.observer.host.host_id);
             self.problems.extend(written.err().map(|error| with_causes(&error)));
         }
+
         let only_indexes_changed = self.observer.host.without_indexes()
             == self.stored_host.without_indexes()
             && self.observer.record == self.stored_record.record;
@@ -248,11 +258,12 @@ impl HostAgent {
             // one has to lead.
             self.observer.source.lock().observed_at = now;
         }
+
         self.publish_page();
         Ok(observation)
     }
 
-    /// Reads `cluster.json` again, because the local executor writes requests and removals there.
+    /// Reads `cluster.json` again, because [`LocalNodes`] writes requests and removals there.
     fn reload_record(&mut self) -> Result<(), HostError> {
         self.local.update_record(None)?;
         match self.observer.home.read_record()? {
@@ -274,18 +285,22 @@ impl HostAgent {
     pub fn persist(&mut self) -> Result<(), HostError> {
         let HostObserver { home, host, record, .. } = &self.observer;
         let mut file = self.stored_record.clone();
-        let founding_id = |it: &RecordFile| it.record.founding.as_ref().map(|it| it.id);
         file.record = record.clone();
         file.token.clone_from(&self.observer.spec().wanted.token);
+
         // The spec belongs to the founding. A crash between the two files must not leave the spec
         // of one founding beside another.
+        let founding_id =
+            |file: &RecordFile| file.record.founding.as_ref().map(|founding| founding.id);
         if founding_id(&self.stored_record).is_some_and(|id| Some(id) != founding_id(&file)) {
             self.stored_record.record.founding = None;
             home.write_record(&self.stored_record)?;
         }
+
         if *host != self.stored_host {
             host.write(home)?;
-            (self.stored_host, self.host_stored_at) = (host.clone(), Clock.steady_now());
+            self.stored_host = host.clone();
+            self.host_stored_at = Clock.steady_now();
         }
         if file != self.stored_record {
             home.write_record(&file)?;
@@ -309,22 +324,27 @@ impl HostAgent {
     fn note_unanswered_ports(&mut self, survey: &Survey, now: Timestamp) {
         let earlier = std::mem::take(&mut self.unanswered);
         self.serving.clear();
+
         for (name, place) in &survey.places {
             let has_answered =
                 survey.statuses.contains_key(name) || survey.refusals.contains_key(name);
             let port = match survey.page_at(place) {
                 _ if survey.is_own(place) => {
-                    self.serving.extend(has_answered.then(|| name.clone()));
+                    if has_answered {
+                        self.serving.insert(name.clone());
+                    }
                     None
                 }
                 Err(NoPage::Silent) => Some(AGENT_PORT),
                 Ok(page) if page.serves(name) && !has_answered => {
-                    place.client_url.rsplit_once(':').and_then(|it| it.1.parse().ok())
+                    place.client_url.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
                 }
                 Ok(_) | Err(_) => None,
             };
+
             if let Some(port) = port {
-                let known = earlier.get(name).copied().filter(|it| it.0 == port);
+                let known =
+                    earlier.get(name).copied().filter(|(known_port, _)| *known_port == port);
                 self.unanswered.insert(name.clone(), known.unwrap_or((port, now)));
             }
         }
@@ -333,29 +353,34 @@ impl HostAgent {
     /// Finds out which engines of this host answer. An upstream etcd that is starting answers only
     /// on its peer port, and must not count as silent.
     async fn note_answering_nodes(&mut self, survey: &Survey) {
-        let (mut answering, peers) = (BTreeSet::new(), &self.observer.certificates.peer_client);
-        for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
+        let mut answering = BTreeSet::new();
+        let peers = &self.observer.certificates.peer_client;
+        for (name, place) in survey.places.iter().filter(|(_, place)| survey.is_own(place)) {
             let Ok(node) = survey.node_at(place) else { continue };
-            if matches!(node.process, Process::Running { .. })
-                && node.exit.is_none()
-                && (survey.statuses.contains_key(name)
-                    || self.observer.interpreter.history.may_be_starting(name, Clock.steady_now())
-                        && peers.version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok())
-            {
+            let is_running = matches!(node.process, Process::Running { .. }) && node.exit.is_none();
+            if !is_running {
+                continue;
+            }
+
+            let answers = survey.statuses.contains_key(name)
+                || self.observer.interpreter.history.may_be_starting(name, Clock.steady_now())
+                    && peers.version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok();
+            if answers {
                 answering.insert(place.node.clone());
             }
         }
+
         self.observer.source.lock().nodes.answering = answering;
     }
 
     /// Ends the trials of this host's nodes that serve, and checks an engine that was replaced.
     async fn follow_engine_change(&mut self, survey: &Survey) {
         let mut votes = BTreeMap::new();
-        let (mut refusals, peer_client) =
-            (BTreeMap::new(), &self.observer.certificates.peer_client);
+        let mut refusals = BTreeMap::new();
+        let peer_client = &self.observer.certificates.peer_client;
         let client = &self.observer.surveyor.clients.for_status;
-        for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
-            let serving = survey.statuses.get(name).filter(|it| it.leader.is_some());
+        for (name, place) in survey.places.iter().filter(|(_, place)| survey.is_own(place)) {
+            let serving = survey.statuses.get(name).filter(|status| status.leader.is_some());
             let Some(status) = serving else { continue };
             change_trial::end_trial(&self.observer.home.node_home(&place.node));
             let check = self.local.find_engine_refusal(
@@ -367,10 +392,12 @@ impl HostAgent {
             );
             refusals.extend(check.await.map(|why| (place.node.clone(), why)));
             let vote = self.local.find_unreported_vote(&place.node, status).await;
-            votes.extend(vote.map(|it| (place.node.clone(), it)));
+            votes.extend(vote.map(|vote| (place.node.clone(), vote)));
         }
+
         let nodes = &mut self.observer.source.lock().nodes;
-        (nodes.engine_refusals, nodes.unreported_votes) = (refusals, votes);
+        nodes.engine_refusals = refusals;
+        nodes.unreported_votes = votes;
     }
 
     /// As the lead agent, puts the spec in force that was applied or has most votes. Returns
@@ -381,16 +408,20 @@ impl HostAgent {
         }
 
         let survey = &observation.survey;
-        let term = survey.leading_term().filter(|_| observation.is_spec_committed);
-        let Some(term) = term else { return false };
-        let applied = survey.pages().filter_map(|it| it.applied.as_ref());
+        let Some(term) = survey.leading_term() else { return false };
+        if !observation.is_spec_committed {
+            return false;
+        }
+
+        let applied = survey.pages().filter_map(|page| page.applied.as_ref());
         let host = &mut self.observer.host;
         let successor = match &host.spec {
             Some(in_force) => in_force.successor(term, applied, &survey.voters_files()),
             // Every host has lost its `host.json`, so the files are all that is left.
             None => HostSpec::parse(&host.file.text).ok().as_ref().map(HostSpec::to_first),
         };
-        let Some(spec) = successor.filter(|it| HostSpec::parse(&it.text).is_ok()) else {
+
+        let Some(spec) = successor.filter(|spec| HostSpec::parse(&spec.text).is_ok()) else {
             return false;
         };
         host.spec = Some(spec);
@@ -404,30 +435,37 @@ impl HostAgent {
             let error = self.observer.certificates.error().filter(|_| is_needed);
             return error.cloned().or_else(|| self.adoption_veto());
         }
+
         if let Some(why) = self.observer.certificates.error() {
             return Some(why.clone());
         }
-        let (mark, home) = (&self.options.mark, self.observer.home.dir().display());
+
         if let Some(member) = &self.observer.host.unmanaged_member {
             return Some(format!(
                 "no empty cluster takes the place of one that ran here ({member}); take that one \
                  over with `quorate adopt`, or stop it and run on this host: quorate down --delete-data"
             ));
         }
-        let is_own = mark.read().is_ok_and(|it| it.is_none_or(|id| id == self.stored_host.host_id));
-        (!is_own).then(|| {
-            format!(
-                "its data is missing from {home}: mount its disk, or, for a restore or a new and \
-                 empty cluster, delete {} (docs/recover.md#if-no-host-has-its-home)",
-                mark.path().display()
-            )
-        })
+
+        let mark = &self.options.mark;
+        let is_own =
+            mark.read().is_ok_and(|marked| marked.is_none_or(|id| id == self.stored_host.host_id));
+        if is_own {
+            return None;
+        }
+        let home = self.observer.home.dir().display();
+        Some(format!(
+            "its data is missing from {home}: mount its disk, or, for a restore or a new and \
+             empty cluster, delete {} (docs/recover.md#if-no-host-has-its-home)",
+            mark.path().display()
+        ))
     }
 
     /// What a person should look at on this host, and the part of it that only these sentences tell.
     fn describe_problems(&self) -> (Vec<String>, Vec<String>) {
         let others = self.problems.iter().chain(self.services.problems()).cloned();
         let others: Vec<_> = others.chain(self.short_logs.problems()).collect();
+
         let lockout = self
             .lockout
             .as_ref()
@@ -437,7 +475,8 @@ impl HostAgent {
         let typed = typed
             .into_iter()
             .flatten()
-            .chain(self.local.failures.problems().into_iter().map(|it| it.cause));
+            .chain(self.local.failures.problems().into_iter().map(|problem| problem.cause));
+
         (others.iter().cloned().chain(typed).collect(), others)
     }
 
@@ -447,24 +486,26 @@ impl HostAgent {
         let HostObserver { home, host, record, .. } = &self.observer;
         let wanted = &self.observer.spec().wanted;
         let founding = self.stored_record.record.founding.clone();
-        let is_founded = founding.as_ref().is_some_and(|it| it.cluster.is_some());
+        let is_founded = founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
+
         let record =
             self.observer.interpreter.history.record_times.clone().date(record.clone(), now);
-        let ledger = record.ledger.iter().map(|it| AgedLedgerEntry {
-            node: it.node.clone(),
-            member: it.member,
-            what: it.what,
-            age_ms: now.since(it.at),
+        let ledger = record.ledger.iter().map(|entry| AgedLedgerEntry {
+            node: entry.node.clone(),
+            member: entry.member,
+            what: entry.what,
+            age_ms: now.since(entry.at),
         });
-        let requests = record.requests.iter().map(|(node, it)| {
-            (node.clone(), AgedRequest { member: it.member, age_ms: now.since(it.at) })
+        let requests = record.requests.iter().map(|(node, request)| {
+            (node.clone(), AgedRequest { member: request.member, age_ms: now.since(request.at) })
         });
         let unanswered = self.unanswered.iter().map(|(node, &(port, since))| {
-            let address = wanted.nodes.get(node).and_then(|it| host_of(&it.peer_url));
+            let address = wanted.nodes.get(node).and_then(|node| host_of(&node.peer_url));
             let is_slow =
-                address.is_some_and(|it| round_trip(&format!("{it}:{port}")) > ANSWER_TIMEOUT);
+                address.is_some_and(|host| round_trip(&format!("{host}:{port}")) > ANSWER_TIMEOUT);
             (node.clone(), UnansweredPort { port, age_ms: now.since(since), is_slow })
         });
+
         let (problems, other_problems) = self.describe_problems();
         let page = HostPage {
             format: PAGE_FORMAT,
@@ -479,7 +520,7 @@ impl HostAgent {
                 .failures
                 .problems()
                 .iter()
-                .map(|it| it.render(&Platform::default()))
+                .map(|problem| problem.render(&Platform::default()))
                 .collect(),
             version: version::NUMBER.to_owned(),
             commit: Some(version::commit().to_owned()),
@@ -507,7 +548,7 @@ impl HostAgent {
             silent_ms: self
                 .silent_since
                 .iter()
-                .map(|(a, at)| (a.clone(), now.since(*at)))
+                .map(|(address, since)| (address.clone(), now.since(*since)))
                 .collect(),
             serving: self.serving.clone(),
             unanswered: unanswered.collect(),
@@ -524,8 +565,9 @@ impl HostAgent {
             hashing: self.observer.interpreter.history.upkeep.hashing_node(),
             certificates: self.services.certificates.clone(),
             backup: self.services.own_backup.clone(),
-            backup_key: self.services.backup_key.map(|it| it.0),
+            backup_key: self.services.backup_key.map(|(fingerprint, _)| fingerprint),
         };
+
         let mut source = self.observer.source.lock();
         source.nodes.short_logs = self.short_logs.members().collect();
         source.published = Some(page);

@@ -24,6 +24,7 @@ impl HostAgent {
         if self.observer.record.founding.is_none() {
             return;
         }
+
         let spec = self.observer.spec();
         let failed = |dir: &Path, error| {
             format!("the certificates cannot be copied to {}: {error}", dir.display())
@@ -35,12 +36,15 @@ impl HostAgent {
             let problem = failed(&dir, error);
             // This holds back all restarts, and the removal of a former CA.
             let shown = self.services.certificates.get_or_insert_default();
-            (shown.unusable, shown.ca_in_use) = (Some(problem.clone()), None);
+            shown.unusable = Some(problem.clone());
+            shown.ca_in_use = None;
             self.services.copy_problems.push(problem);
         }
-        for copy in spec.given.hosts.iter().flat_map(|it| &it.certificate_copies) {
-            let error = self.copy_for_application(copy).err();
-            self.services.copy_problems.extend(error.map(|it| failed(copy.directory.as_ref(), it)));
+
+        for copy in spec.given.hosts.iter().flat_map(|hosts| &hosts.certificate_copies) {
+            if let Err(error) = self.copy_for_application(copy) {
+                self.services.copy_problems.push(failed(copy.directory.as_ref(), error));
+            }
         }
     }
 
@@ -48,14 +52,13 @@ impl HostAgent {
         let name = copy.user.clone().map_or(BundleName::Client, BundleName::User);
         let bundle =
             read_bundle(&self.observer.home.bundle_dir(&name)).map_err(io::Error::other)?;
-        let dir = match rustix::fs::open(
-            &copy.directory,
-            OFlags::DIRECTORY | OFlags::CLOEXEC,
-            Mode::empty(),
-        ) {
+
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let dir = match rustix::fs::open(&copy.directory, flags, Mode::empty()) {
             Err(rustix::io::Errno::NOENT) => return Ok(()),
             opened => File::from(opened?),
         };
+
         // The application could exchange a part of the path for a link, and have root write elsewhere.
         let opened = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
         if fs::read_link(&opened)? != Path::new(&copy.directory) {
@@ -63,6 +66,7 @@ impl HostAgent {
                 "the path has a symbolic link; name the directory itself",
             ));
         }
+
         let metadata = dir.metadata()?;
         write_for((metadata.uid(), metadata.gid()), &opened, &bundle.unwrap_or_default())
     }
@@ -84,8 +88,10 @@ fn create_passable(dir: &Path) -> io::Result<()> {
 fn write_for((user, group): (u32, u32), dir: &Path, bundle: &Bundle) -> io::Result<()> {
     for (name, text) in &bundle.0 {
         let path = dir.join(name);
-        let is_current = path.symlink_metadata().is_ok_and(|it| it.is_file() && it.uid() == user)
-            && read_file(&path).is_ok_and(|it| it.as_deref() == Some(text.as_bytes()));
+        let is_current = path
+            .symlink_metadata()
+            .is_ok_and(|metadata| metadata.is_file() && metadata.uid() == user)
+            && read_file(&path).is_ok_and(|content| content.as_deref() == Some(text.as_bytes()));
         if !is_current {
             replace_file(&path, text.as_bytes(), |file| {
                 file.set_permissions(Permissions::from_mode(0o600))?;

@@ -37,19 +37,23 @@ pub(crate) async fn check_file(
     let (spec, text) = cluster_file::parse_spec(bytes, path)?;
     let file = SpecSource { path, text: &text };
     let source = Some(file);
+
     // A typo in the name or the token can be corrected as long as the home was never used.
     let recorded = home.read_record()?.filter(|_| !is_unused(home));
     let (wanted, _) = cluster_file::resolve_spec(&spec, source, recorded.as_ref())?;
     check_host_spec(&spec, &wanted, source)?;
+
     match observer {
         Some(observer) => check_against(&spec, file, observer, file_use, found)?,
         None => check_change(&spec, source, home, file_use, found)?,
     }
     check_engine_for_handover(&spec, engine, source)?;
     checks::check_restore(&spec.spec, home, source)?;
+
     checks::check_settings(engine, &spec.spec, &wanted, home, source).await?;
     checks::warn_of_ignored_settings(engine, &wanted, found);
     checks::note_kubernetes_only_fields(&spec, found);
+
     HostSpec::new(&spec).map_err(|error| SpecSource::spec_error(source, error))
 }
 
@@ -105,15 +109,17 @@ pub(crate) fn check_host_spec(
     let refuse = |path: String, what: String, fix: &str| {
         Err(SpecSource::spec_error(source, SpecError::at(path, what, fix)))
     };
+
     if spec.needs_ports() {
         let what = "a cluster on several hosts needs their addresses".to_owned();
         return refuse("spec.replicas".to_owned(), what, "name the hosts under spec.nodes");
     }
-    if spec.spec.restore.is_some() && spec.spec.hosts.as_ref().is_some_and(|it| it.adopt.is_some())
-    {
+    let adopts = spec.spec.hosts.as_ref().is_some_and(|hosts| hosts.adopt.is_some());
+    if spec.spec.restore.is_some() && adopts {
         let what = "an adopted cluster keeps its data".to_owned();
         return refuse("spec.restore".to_owned(), what, "leave out either this or hosts.adopt");
     }
+
     for (index, name) in spec.node_names().iter().enumerate() {
         let Some(node) = wanted.nodes.get(name) else { continue };
         if is_loopback_url(&node.peer_url) {
@@ -124,8 +130,9 @@ pub(crate) fn check_host_spec(
                 "write its host's address",
             );
         }
+
         let mut urls = node.client_urls.iter().chain([&node.peer_url]);
-        if urls.any(|it| it.ends_with(&format!(":{AGENT_PORT}"))) {
+        if urls.any(|url| url.ends_with(&format!(":{AGENT_PORT}"))) {
             let what = format!("{name} would use port {AGENT_PORT}, which the agents need");
             return refuse(format!("spec.nodes[{index}]"), what, "change peerPort or clientPorts");
         }
@@ -157,6 +164,8 @@ pub(crate) fn check_engine_for_handover(
 
 /// Whether this host has never known of a bootstrap, and has never started a node.
 pub(super) fn is_unused(home: &ClusterHome) -> bool {
-    home.read_record().is_ok_and(|it| it.is_none_or(|it| it.record.founding.is_none()))
-        && home.nodes().is_ok_and(|it| it.is_empty())
+    let knows_no_founding = home
+        .read_record()
+        .is_ok_and(|recorded| recorded.is_none_or(|recorded| recorded.record.founding.is_none()));
+    knows_no_founding && home.nodes().is_ok_and(|nodes| nodes.is_empty())
 }

@@ -85,7 +85,9 @@ impl HostFile {
     /// The same content without the log indexes, which change with every write to the cluster.
     pub(super) fn without_indexes(&self) -> HostFile {
         let mut file = self.clone();
-        file.members.values_mut().for_each(|it| it.acknowledged_index = 0);
+        for member in file.members.values_mut() {
+            member.acknowledged_index = 0;
+        }
         file
     }
 }
@@ -140,7 +142,7 @@ impl Mark {
 
     /// Writes the mark for the home with this ID, unless it is there already.
     pub(super) fn write(&self, host: HostId) -> Result<(), HomeError> {
-        if self.read().is_ok_and(|it| it == Some(host)) {
+        if self.read().is_ok_and(|marked| marked == Some(host)) {
             return Ok(());
         }
         write_json(&self.dir, &self.name, &host)

@@ -36,12 +36,16 @@ impl ShortLogs {
     ) -> Result<bool, HostError> {
         let read = home.clone();
         let report = tokio::task::spawn_blocking(move || read.check_log()).await?.ok().flatten();
-        let report = report.filter(|it| it.ids.is_some_and(|ids| ids.member == member));
-        let last = report.filter(|it| it.damage.is_none()).map(|it| it.last_index.max(it.snapshot));
-        let Some(last_index) = last.filter(|it| *it < acknowledged_index) else {
+        let last_index = report
+            .filter(|report| {
+                report.ids.is_some_and(|ids| ids.member == member) && report.damage.is_none()
+            })
+            .map(|report| report.last_index.max(report.snapshot));
+        let Some(last_index) = last_index.filter(|index| *index < acknowledged_index) else {
             self.0.remove(&member);
             return Ok(false);
         };
+
         let read_at = Clock.steady_now();
         self.0.insert(member, ShortLog { home, last_index, acknowledged_index, read_at });
         Ok(true)
@@ -50,7 +54,8 @@ impl ShortLogs {
     /// Reads the logs again that were too short a while ago.
     pub(super) async fn recheck(&mut self) -> Result<(), HostError> {
         let now = Clock.steady_now();
-        let is_due = |_: &MemberId, it: &mut ShortLog| now.since(it.read_at) >= RECHECK_INTERVAL_MS;
+        let is_due =
+            |_: &MemberId, log: &mut ShortLog| now.since(log.read_at) >= RECHECK_INTERVAL_MS;
         for (member, log) in self.0.extract_if(.., is_due).collect::<Vec<_>>() {
             self.check(log.home, member, log.acknowledged_index).await?;
         }

@@ -17,7 +17,7 @@ impl HostObserver {
     /// number would bring that record.
     pub(super) fn complete_progress(&mut self, survey: &Survey) {
         let Some(own) = self.host.spec.as_mut() else { return };
-        for other in survey.pages().filter_map(|it| it.spec.as_ref()) {
+        for other in survey.pages().filter_map(|page| page.spec.as_ref()) {
             if other.rank() == own.rank() && own.progress.rollout == RolloutRecord::default() {
                 own.progress.rollout.clone_from(&other.progress.rollout);
             }
@@ -50,7 +50,7 @@ impl HostObserver {
         let programs: BTreeMap<_, _> = wanted.nodes.keys().filter_map(program).collect();
         RolloutReadings {
             record: self.progress().rollout,
-            target: Setup::new(wanted, programs.values().map(|it| it.id.clone())),
+            target: Setup::new(wanted, programs.values().map(|program| program.id.clone())),
             programs,
             backup: self.home.read_status().unwrap_or_default(),
             ..RolloutReadings::default()
@@ -61,24 +61,27 @@ impl HostObserver {
 impl HostAgent {
     /// Puts on the page what is installed, and what the nodes are started with.
     pub(super) fn note_installed_programs(&mut self) {
-        let (quorate, engine) =
-            (format!("{}-{} ", version::NUMBER, version::commit()), self.local.engine_in_force());
+        let quorate = format!("{}-{} ", version::NUMBER, version::commit());
+        let engine = self.local.engine_in_force();
+
         // The agent is the new `quorate` itself, so only an etcd can be rolled back.
         let proven = self.observer.progress().rollout.proven.unwrap_or_default();
-        let is_same_quorate = proven.programs.iter().any(|it| it.starts_with(&quorate));
-        let program = self.local.installed_engine().map(|it| Program {
-            id: format!("{quorate}{}", it.id),
-            is_reversible: it.is_reversible && is_same_quorate,
+        let is_same_quorate = proven.programs.iter().any(|id| id.starts_with(&quorate));
+        let program = self.local.installed_engine().map(|installed| Program {
+            id: format!("{quorate}{}", installed.id),
+            is_reversible: installed.is_reversible && is_same_quorate,
             is_rolled_back: engine != self.options.engine,
             is_unstarted: false,
         });
+
         let nodes = &mut self.observer.source.lock().nodes;
-        (nodes.engine, nodes.program) = (Some(engine), program);
+        nodes.engine = Some(engine);
+        nodes.program = program;
     }
 
     /// Has this host's nodes started as the verdict on the last change says.
     pub(super) fn follow_rollout(&mut self, seen: &Observed) {
-        let installed = self.observer.source.lock().nodes.program.clone().map(|it| it.id);
+        let installed = self.observer.source.lock().nodes.program.clone().map(|program| program.id);
         self.local.follow_rollout(&self.observer.spec().wanted, seen, installed.as_deref());
         self.note_installed_programs();
     }

@@ -45,14 +45,16 @@ pub(crate) async fn run(
     emit: Emit<'_>,
 ) -> Result<End, RunError> {
     let mut stop = StopSignals::new()?;
-    if call.member_user.or_else(|| home.member_user()).is_some_and(|it| !it.is_root()) {
+    if call.member_user.or_else(|| home.member_user()).is_some_and(|user| !user.is_root()) {
         shared_files::hide_new_files();
     }
+
     let opened = tokio::select! {
         opened = open(home, call, emit) => opened?,
         () = stop.wait_for_signal() => return Ok(End::Stopped),
     };
     let Some((mut run, mut host)) = opened else { return Ok(End::Renamed) };
+
     let end = Box::pin(run.run(&mut host, stop)).await?;
     if matches!(end, End::Renamed) {
         (run.emit)(Event::Ending("the file names another cluster now; starting again"));
@@ -83,11 +85,13 @@ async fn open<'a>(
         // After the timeout, the host continues with a new home and its member is replaced.
         let _ = tokio::time::timeout(LATE_MOUNT_TIMEOUT, mounted).await;
     }
+
     let engine = checks::choose_engine(home, engine)?;
     checks::check_engine_of_data(&engine, home)?;
     let (bytes, spec) = match cluster_file::read_file(file) {
         Ok(bytes) => {
-            let (file, found) = ((file, FileUse::Followed), &mut |it| emit(Event::Finding(it)));
+            let found = &mut |finding| emit(Event::Finding(finding));
+            let file = (file, FileUse::Followed);
             (bytes.clone(), check_file(bytes, file, home, &engine, None, found).await)
         }
         Err(error) => (Vec::new(), Err(error.into())),
@@ -96,15 +100,17 @@ async fn open<'a>(
         Err(error) if !is_host_home(home) => return Err(error),
         spec => spec.map_err(|error| with_causes(&error)),
     };
-    if member_user.is_some_and(|it| !it.is_root()) {
+
+    if member_user.is_some_and(|user| !user.is_root()) {
         home.create_public_parents()?;
     }
     home.create()?;
     let home = home.lock()?;
-    if spec.as_ref().is_ok_and(|it| it.wanted.name != name) && is_unused(&home) {
+    if spec.as_ref().is_ok_and(|spec| spec.wanted.name != name) && is_unused(&home) {
         discard_unused_home(&home)?;
         return Ok(None);
     }
+
     let problem = spec.as_ref().err().cloned();
     let ca_file = shared_ca_path(&canonical_file_path(file), &name);
     let mut run =
@@ -114,6 +120,7 @@ async fn open<'a>(
     let agent = HostAgent::open(home.clone(), spec, options)?;
     (run.emit)(Event::Started(&agent.observer().spec().wanted));
     run.set_file_problem(problem);
+
     let mut host = Host { agent, saved_spec: None, last_wanted: None, last_step: None };
     host.update_home(&mut run, None);
     Ok(Some((run, host)))
@@ -148,11 +155,13 @@ impl Agent for Host {
         path: &Path,
         bytes: Vec<u8>,
     ) -> Result<Option<End>, RunError> {
-        let (file, observer) = ((path, FileUse::Followed), self.agent.observer());
-        let found = &mut |it| (run.emit)(Event::Finding(it));
+        let file = (path, FileUse::Followed);
+        let observer = self.agent.observer();
+        let found = &mut |finding| (run.emit)(Event::Finding(finding));
         let spec =
             check_file(bytes, file, &run.home, &self.agent.local.engine, Some(observer), found)
                 .await?;
+
         // `check_file` accepts another name only if the home is unused.
         if spec.wanted.name != observer.spec().wanted.name {
             return Ok(Some(End::Renamed));
@@ -188,7 +197,9 @@ impl Agent for Host {
             let spec = &observer.spec().given;
             run.report_turn(&turn, spec, &observation.statuses(), &local.own_state());
         }
-        let (pause, now) = (pause_after(&turn), turn.seen.now);
+
+        let pause = pause_after(&turn);
+        let now = turn.seen.now;
         let unchanged = self.last_step.take().filter(|(step, _)| *step == turn.step);
         let since = unchanged.map_or(now, |(_, since)| since);
         self.last_step = Some((turn.step, since));
@@ -200,6 +211,7 @@ impl Agent for Host {
             (run.emit)(Event::Failed(&error));
         }
         self.agent.stop_backup_job().await;
+
         // The agent's unit leaves the node running, which would then be killed only after the
         // network is gone, and could not hand over its leadership.
         if systemd::is_shutting_down().await {
@@ -227,12 +239,13 @@ impl Host {
         let spec = self.agent.observer().spec();
         if self.saved_spec.as_ref() != Some(&spec.text) {
             run.home.write_text(last_spec::FILE_NAME, &spec.text)?;
-            let found = &mut |it| (run.emit)(Event::Finding(it));
+            let found = &mut |finding| (run.emit)(Event::Finding(finding));
             write_home_hint(&run.home, false, &spec.wanted, found);
             if self.saved_spec.replace(spec.text.clone()).is_some() {
                 (run.emit)(Event::Progress("the spec has changed; following it"));
             }
         }
+
         if self.last_wanted.as_ref() != Some(&spec.wanted) {
             (run.emit)(Event::Wanted(self.last_wanted.insert(spec.wanted.clone())));
         }

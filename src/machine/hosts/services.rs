@@ -68,26 +68,28 @@ impl Services {
         let now = Clock.steady_now();
         if self.backup_key.is_none_or(|(_, read_at)| now.since(read_at) >= KEY_CHECK_MS) {
             // The job reports a file that cannot be read.
-            let file = spec.and_then(|it| it.identity().file);
-            let keys = file.and_then(|it| Keys::load(&[], Some(it.as_ref())).ok());
-            self.backup_key = keys.map(|it| (it.fingerprint(), now));
+            let file = spec.and_then(|backup| backup.identity().file);
+            let keys = file.and_then(|file| Keys::load(&[], Some(file.as_ref())).ok());
+            self.backup_key = keys.map(|keys| (keys.fingerprint(), now));
         }
+
         let (own, _) = self.backup_key?;
-        let mut others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
+        let mut others =
+            survey.pages.iter().filter(|(address, _)| !survey.own_addresses.contains(*address));
         let (address, _) = others.find(|(_, page)| {
-            page.as_ref().is_ok_and(|it| {
-                // Jobs that both work have stores of their own.
-                let shares_store = it.backup.is_none() || self.own_backup.is_none();
-                shares_store && it.backup_key.is_some_and(|key| key != own)
-            })
+            let Ok(page) = page else { return false };
+            // Jobs that both work have stores of their own.
+            let shares_store = page.backup.is_none() || self.own_backup.is_none();
+            shares_store && page.backup_key.is_some_and(|key| key != own)
         })?;
+
         let cause = format!("{address} has another key in identityFile");
         Some(Fault::new(cause, "give all hosts the same file"))
     }
 
     /// What a person should look at on this host.
     pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
-        let export_failure = self.export_failure.as_ref().map(|it| &it.0);
+        let export_failure = self.export_failure.as_ref().map(|(why, _)| why);
         export_failure.into_iter().chain(&self.standby_problems).chain(&self.copy_problems)
     }
 }
@@ -109,6 +111,7 @@ impl HostAgent {
         else {
             return Ok(());
         };
+
         change(&mut progress);
         in_force.progress = Progress { number: progress.number.next(term), ..progress };
         self.persist()
@@ -118,16 +121,20 @@ impl HostAgent {
         &mut self,
         observation: &HostObservation,
     ) -> Result<(), HostError> {
-        let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
+        let survey = &observation.survey;
+        let spec = self.observer.spec().given.clone();
+
         let own_tls = self.report_own_tls();
-        self.services.tls_faults = own_tls.iter().flat_map(|it| it.faults.clone()).collect();
-        let tls = own_tls.map(|it| compare_tls(it, survey));
+        self.services.tls_faults =
+            own_tls.iter().flat_map(|status| status.faults.clone()).collect();
+        let tls = own_tls.map(|status| compare_tls(status, survey));
         let auth = spec.auth.as_ref().map(|declared| {
             let mut status = self.observer.progress().auth.unwrap_or_default();
             status.add_declared(declared);
             status
         });
         let recorded_auth = auth.clone().or(self.observer.progress().auth);
+
         // The job's command depends on the first of these files.
         let home = self.observer.home.clone();
         let recorded =
@@ -136,41 +143,45 @@ impl HostAgent {
         // A host that was removed takes no backups. One that was left behind by a recovery does so
         // only while its cluster accepts writes, because a person may choose to keep that one.
         let mut places =
-            self.observer.spec().wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+            self.observer.spec().wanted.nodes.keys().filter_map(|node| survey.places.get(node));
         let is_live = observation.rejoin.is_none() || survey.members.known().is_some();
-        let is_member = is_live && places.any(|it| survey.is_own(it));
+        let is_member = is_live && places.any(|place| survey.is_own(place));
+
         // The job refuses endpoints that are of different clusters.
         let in_cluster = survey
             .places
             .values()
-            .filter(|it| !survey.page_at(it).is_err_and(NoPage::is_other_cluster));
-        let endpoints: Vec<_> = in_cluster.map(|it| it.client_url.clone()).collect();
+            .filter(|place| !survey.page_at(place).is_err_and(NoPage::is_other_cluster));
+        let endpoints: Vec<_> = in_cluster.map(|place| place.client_url.clone()).collect();
         let began_with_data = !self.observer.host.recoveries.is_empty()
             || self.observer.spec().adopted_cluster.is_some();
+        let backup_spec = if is_member { spec.backup.as_ref() } else { None };
         let own = self
             .local
-            .run_backup_job(
-                spec.backup.as_ref().filter(|_| is_member),
-                &endpoints,
-                spec.root_password_file(),
-                began_with_data,
-            )
+            .run_backup_job(backup_spec, &endpoints, spec.root_password_file(), began_with_data)
             .await?;
-        self.services.own_backup = own.clone().filter(|_| !self.local.backup_job.is_standby());
+        self.services.own_backup =
+            if self.local.backup_job.is_standby() { None } else { own.clone() };
         let working = observation.backup_elsewhere();
+
         // The other hosts show the job that works, so this is where they learn of one that does not.
-        let own_problem = self.services.own_backup.as_ref().and_then(|it| it.problem.as_ref());
-        let hidden = own_problem.filter(|_| working.as_ref().is_some_and(|it| it.ready));
+        let own_problem =
+            self.services.own_backup.as_ref().and_then(|status| status.problem.as_ref());
+        let hidden = own_problem.filter(|_| working.as_ref().is_some_and(|status| status.ready));
         let passwords = spec.auth.iter().flat_map(find_password_problems);
         self.services.hidden_backup_problem =
-            hidden.map(|it| format!("its backup job fails: {it}"));
+            hidden.map(|problem| format!("its backup job fails: {problem}"));
         self.services.standby_problems = passwords.collect();
-        let mut backup =
-            self.services.own_backup.clone().or(working.filter(|_| own.is_some())).or(own);
+
+        let mut backup = match own {
+            Some(own) => self.services.own_backup.clone().or(working).or(Some(own)),
+            None => None,
+        };
         let other_key = self.services.compare_backup_keys(spec.backup.as_ref(), survey);
-        if let Some(status) = backup.as_mut().filter(|it| it.problem.is_none()) {
+        if let Some(status) = backup.as_mut().filter(|status| status.problem.is_none()) {
             status.set_fault(other_key);
         }
+
         self.services.status = ServiceStatus { tls, auth, backup };
         recorded.and(home.update_status(self.services.status.backup.as_ref()))?;
 
@@ -185,18 +196,28 @@ impl HostAgent {
     /// founded now.
     pub(super) async fn export_backup(&mut self) -> Option<Outcome> {
         let spec = self.observer.spec();
-        let restore = spec.given.restore.clone().filter(|_| spec.wanted.is_restored)?;
-        let is_recent = |it: &(String, Timestamp)| Clock.steady_now().since(it.1) < EXPORT_RETRY_MS;
-        if !self.services.export_failure.as_ref().is_some_and(is_recent) {
+        if !spec.wanted.is_restored {
+            return None;
+        }
+        let restore = spec.given.restore.clone()?;
+
+        let has_failed_recently =
+            self.services.export_failure.as_ref().is_some_and(|(_, failed_at)| {
+                Clock.steady_now().since(*failed_at) < EXPORT_RETRY_MS
+            });
+        if !has_failed_recently {
             let mut lines = Vec::new();
             let result = self
                 .local
-                .export_backup(&spec.given, &restore, &mut |it| lines.push(it.to_owned()))
+                .export_backup(&spec.given, &restore, &mut |line| lines.push(line.to_owned()))
                 .await;
+            if result.is_ok() {
+                self.events.extend(lines);
+            }
             let failure = |why| (format!("spec.restore: {why}"), Clock.steady_now());
-            self.events.extend(lines.into_iter().filter(|_| result.is_ok()));
             self.services.export_failure = result.err().map(failure);
         }
-        self.services.export_failure.as_ref().map(|it| not_now(it.0.clone()))
+
+        self.services.export_failure.as_ref().map(|(why, _)| not_now(why.clone()))
     }
 }

@@ -46,18 +46,23 @@ impl HostSpec {
     pub fn new(cluster: &EtcdCluster) -> Result<HostSpec, SpecError> {
         let effective = EtcdCluster { spec: cluster.spec.succeeding(None), ..cluster.clone() };
         let wanted = effective.resolve(&BTreeMap::new())?;
+
         let mut given = cluster.spec.clone();
         let is_paused = given.is_paused();
         if let Some(nodes) = &mut given.nodes {
-            nodes.sort_by(|a, b| a.name.cmp(&b.name));
+            nodes.sort_by(|left, right| left.name.cmp(&right.name));
         }
+
         // This issuer is valid only with the section, even if that is empty.
         let needs_section = given.tls_issuer().kubeadm.is_some();
         let mut hosts = given.hosts.unwrap_or_default();
-        hosts.release.take_if(|it| !*it);
-        let (adopted_cluster, is_releasing) = (hosts.adopted_cluster(), hosts.release.is_some());
+        hosts.release.take_if(|release| !*release);
+        let adopted_cluster = hosts.adopted_cluster();
+        let is_releasing = hosts.release.is_some();
+        let keeps_section = needs_section || hosts != HostsSpec::default();
+
         let spec = ClusterSpec {
-            hosts: Some(hosts).filter(|it| needs_section || *it != HostsSpec::default()),
+            hosts: keeps_section.then_some(hosts),
             nodes: given.nodes,
             client_ports: given.client_ports,
             peer_port: given.peer_port,
@@ -91,6 +96,7 @@ impl HostSpec {
             pod_disruption_budget: None,
             deletion_policy: None,
         };
+
         let metadata = Metadata { name: wanted.name.clone(), namespace: None };
         let refuse = |what| SpecError::at("spec", what, "shorten options.settings or auth");
         let given = spec.succeeding(None);
@@ -101,6 +107,7 @@ impl HostSpec {
                 "a spec for several hosts may have {MAX_SPEC_BYTES} bytes"
             )));
         }
+
         Ok(HostSpec { text, given, wanted, is_paused, adopted_cluster, is_releasing })
     }
 
@@ -135,11 +142,8 @@ impl HostSpec {
     /// The stage of TLS in which a cluster with this spec begins. One that is adopted has TLS
     /// only with the certificates that it brings.
     pub(super) fn first_stage(&self) -> TlsStage {
-        let goal = self
-            .given
-            .tls_goal()
-            .filter(|_| self.adopted_cluster.is_none() || self.given.has_adopted_certificates())
-            .unwrap_or_default();
+        let can_have_tls = self.adopted_cluster.is_none() || self.given.has_adopted_certificates();
+        let goal = self.given.tls_goal().filter(|_| can_have_tls).unwrap_or_default();
         founding_stage(&goal, &TlsStage::default(), self.given.enables_auth())
     }
 
@@ -160,7 +164,7 @@ impl HostSpec {
 pub(super) fn describe_difference(text: &str, reference: &str) -> String {
     let line_only_in = |one: &str, other: &str| {
         let other: BTreeSet<_> = other.lines().collect();
-        let line = one.lines().find(|it| !it.ends_with(':') && !other.contains(it))?;
+        let line = one.lines().find(|line| !line.ends_with(':') && !other.contains(line))?;
         Some(line.trim_start_matches([' ', '-']).chars().take(80).collect::<String>())
     };
     match (line_only_in(text, reference), line_only_in(reference, text)) {
@@ -240,6 +244,7 @@ impl Proposal {
         if self.against != Some(in_force.number) || self.text == in_force.text {
             return None;
         }
+
         let former = HostSpec::parse(&in_force.text).ok()?;
         let successor = HostSpec::parse(&self.text).ok()?.keeping(&former).ok()?;
         (successor.text != in_force.text).then_some(successor)
@@ -282,10 +287,12 @@ impl NumberedSpec {
         mut applied: impl Iterator<Item = &'a Proposal>,
         files: &[Option<&'a Proposal>],
     ) -> Option<NumberedSpec> {
-        let has_majority = |it: &&Proposal| self.missing_votes(&it.text, files) == 0;
+        let has_majority = |proposal: &&Proposal| self.missing_votes(&proposal.text, files) == 0;
         let elected = || files.iter().copied().flatten().find(has_majority);
-        let chosen = applied.find(|it| it.is_open(self)).or_else(elected)?;
-        let (text, progress) = (chosen.proposed_after(self)?.text, self.progress.clone());
+        let chosen = applied.find(|proposal| proposal.is_open(self)).or_else(elected)?;
+
+        let text = chosen.proposed_after(self)?.text;
+        let progress = self.progress.clone();
         Some(NumberedSpec { number: self.number.next(term), text, progress })
     }
 }
@@ -316,12 +323,15 @@ mod tests {
         let typo = file("peerPort: 21", Some(number));
         let stale = file("peerPort: 12", Some(SpecNumber::default()));
         let first = file("peerPort: 12", None);
+
         let next = |applied: Option<&Proposal>, files: &[Option<&Proposal>]| {
             in_force.successor(3, applied.into_iter(), files)
         };
+
         assert_eq!(next(None, &[Some(&new), None, None]), None);
         assert_eq!(next(None, &[Some(&new), Some(&typo), None]), None);
         assert_eq!(next(Some(&stale), &[Some(&new), Some(&stale), Some(&first)]), None);
+
         let elected = next(None, &[Some(&typo), Some(&new), Some(&new)]).unwrap();
         assert!(elected.text == new.text && elected.number > number);
         assert_eq!(next(Some(&new), &[None, None, None]), Some(elected));

@@ -38,13 +38,16 @@ impl Default for OtherHosts {
 impl OtherHosts {
     pub(super) fn of(survey: &Survey) -> OtherHosts {
         let mut hosts = OtherHosts { loaded: Vec::new(), cas_in_use: Vec::new() };
-        for place in survey.places.values().filter(|it| !survey.is_own(it)) {
-            let certificates = survey.page_at(place).ok().and_then(|it| it.certificates.as_ref());
-            hosts.cas_in_use.push(certificates.map(|it| it.ca_in_use.clone().unwrap_or_default()));
+        for place in survey.places.values().filter(|place| !survey.is_own(place)) {
+            let certificates =
+                survey.page_at(place).ok().and_then(|page| page.certificates.as_ref());
+            hosts.cas_in_use.push(
+                certificates.map(|certificates| certificates.ca_in_use.clone().unwrap_or_default()),
+            );
             match survey.node_at(place) {
                 Ok(node) if !matches!(node.process, Process::Unknown(_)) => {
                     // Which certificates are the right ones for that node is known only on its host.
-                    let report = |it| TlsReport { certificates: BTreeSet::new(), ..it };
+                    let report = |loaded| TlsReport { certificates: BTreeSet::new(), ..loaded };
                     hosts.loaded.extend(node.tls.clone().map(report).map(Some));
                 }
                 Ok(_) | Err(_) => hosts.loaded.push(None),
@@ -64,14 +67,16 @@ impl HostAgent {
                 && (self.local.has_own_ca() || self.uses_adopted_certificates());
         // Without an address, the certificates would be valid for no host.
         let has_address = !self.observer.source.lock().nodes.addresses.is_empty();
+
         if !is_needed {
-            (self.observer.certificates.outcome, self.services.certificates) = (None, None);
+            self.observer.certificates.outcome = None;
+            self.services.certificates = None;
         } else if has_address {
             let renewed = self.try_renew_certificates();
             self.services.certificates = Some(match &renewed {
-                Ok(it) => HostCertificates {
-                    ca: it.ca.clone(),
-                    ca_in_use: it.ca_in_use.clone(),
+                Ok(next) => HostCertificates {
+                    ca: next.ca.clone(),
+                    ca_in_use: next.ca_in_use.clone(),
                     unusable: None,
                     are_adopted: self.uses_adopted_certificates(),
                     checked_spec: self.spec_number(),
@@ -88,13 +93,14 @@ impl HostAgent {
             let outcome = renewed.map(|next| Renewal::of(&next, spec)).map_err(|error| error.0);
             self.observer.certificates.outcome = Some(outcome);
         }
+
         self.local.load_certificates();
         self.observer.load_certificates();
         self.copy_certificates();
     }
 
     fn spec_number(&self) -> SpecNumber {
-        self.observer.host.spec.as_ref().map(|it| it.number).unwrap_or_default()
+        self.observer.host.spec.as_ref().map(|spec| spec.number).unwrap_or_default()
     }
 
     /// Whether this host has to present the certificates of its adopted etcd. The spec decides that only
@@ -112,26 +118,30 @@ impl HostAgent {
             return Some(PeerRules::default());
         }
         // A wrong name has to fail at the canary. Between the agents, it would also stop its correction.
-        let proven = self.observer.progress().rollout.proven.map(|it| it.settings);
+        let proven = self.observer.progress().rollout.proven.map(|setup| setup.settings);
         let settings = proven.unwrap_or_else(|| self.observer.spec().wanted.options.settings());
         self.uses_adopted_certificates().then(|| peer_rules(&settings))
     }
 
     fn read_adopted_issuer(&self) -> Result<Issuer, CertificateError> {
-        let (tls, spec) = (self.observer.progress().tls(), &self.observer.spec().given);
+        let tls = self.observer.progress().tls();
+        let spec = &self.observer.spec().given;
         let goal = spec.tls_goal().filter(|_| spec.has_adopted_certificates());
         let stages: Vec<_> =
             [Some(tls.stage), tls.previous_stage, goal].into_iter().flatten().collect();
         if let Some(kubeadm) = spec.tls_issuer().kubeadm {
             return read_adopted(&kubeadm.settings(), &stages);
         }
+
         let homes = self.observer.source.lock().nodes.homes();
-        let service = homes.iter().find_map(|(_, it)| it.read_service().transpose()).transpose();
-        let service = service.map_err(|it| CertificateError(it.to_string()))?;
+        let service =
+            homes.iter().find_map(|(_, home)| home.read_service().transpose()).transpose();
+        let service = service.map_err(|error| CertificateError(error.to_string()))?;
         // On the way from kubeadm's certificates to others, the spec no longer says where they are.
         if service.is_none() && self.observer.spec().adopted_cluster.is_none() {
             return Ok(Issuer::Stored);
         }
+
         // An etcd that was refused has certificates, which are only not recorded yet.
         if service.is_none()
             && self.observer.record.founding.is_none()
@@ -140,22 +150,26 @@ impl HostAgent {
         {
             return Err(CertificateError(why));
         }
-        read_adopted(&service.map(|it| it.reserved_settings).unwrap_or_default(), &stages)
+
+        read_adopted(&service.map(|service| service.reserved_settings).unwrap_or_default(), &stages)
     }
 
     fn try_renew_certificates(&mut self) -> Result<Reconciled, CertificateError> {
         let spec = self.observer.spec();
-        let (mut own, addresses) =
-            (spec.wanted.clone(), self.observer.source.lock().nodes.addresses.clone());
-        own.nodes
-            .retain(|name, it| host_of(&it.peer_url) == addresses.get(name).map(String::as_str));
+        let mut own = spec.wanted.clone();
+        let addresses = self.observer.source.lock().nodes.addresses.clone();
+        own.nodes.retain(|name, node| {
+            host_of(&node.peer_url) == addresses.get(name).map(String::as_str)
+        });
+
         let request = self.local.certificate_request(&spec.given, &own);
-        let mut request = request.map_err(|it| CertificateError(it.to_string()))?;
+        let mut request = request.map_err(|error| CertificateError(error.to_string()))?;
         request.loaded.extend(self.services.other_hosts.loaded.iter().cloned());
         request.other_hosts.clone_from(&self.services.other_hosts.cas_in_use);
         let is_founded = self.observer.record.founding.is_some();
         request.is_unused = !is_founded || !self.observer.progress().tls().uses_tls();
         request.peer_rules = self.peer_rules();
+
         let auth = self.observer.progress().auth;
         let gate = AuthGate::new(&spec.given, auth.as_ref(), self.observer.knows_cluster());
         let issuer = match (self.uses_adopted_certificates(), spec.given.has_adopted_certificates())
@@ -191,22 +205,26 @@ impl HostAgent {
 
     /// The home has a copy of the cluster's own CA, so its file is needed only to get or change it.
     fn read_issuer(&self) -> Result<Issuer, CertificateError> {
-        let (home, spec, path) =
-            (&self.observer.home, &self.observer.spec().given, &self.options.ca_file);
+        let home = &self.observer.home;
+        let spec = &self.observer.spec().given;
+        let path = &self.options.ca_file;
         if !spec.tls_issuer().is_own() {
             return home.read_issuer(spec);
         }
+
         let read_copy = || {
-            home.read_bundles([BundleName::Ca].into()).map(|mut it| it.0.remove(&BundleName::Ca))
+            home.read_bundles([BundleName::Ca].into())
+                .map(|mut bundles| bundles.0.remove(&BundleName::Ca))
         };
         let ca = match read_shared_ca(path)? {
             None => read_copy()?,
             Some(ca) => {
                 // A damaged copy is no reason to refuse the file, which is what repairs it.
-                let present = read_copy().ok().flatten().and_then(|it| Authority::read(&it).ok());
+                let present =
+                    read_copy().ok().flatten().and_then(|copy| Authority::read(&copy).ok());
                 let given = Authority::read(&ca)?;
                 // To trust a replaced CA again would undo the revocation of its certificates.
-                if let Some(present) = present.filter(|it| it.supersedes(&given)) {
+                if let Some(present) = present.filter(|present| present.supersedes(&given)) {
                     return Err(CertificateError(format!(
                         "{} has a CA that was replaced by {:.12}; copy the newer file from another host",
                         path.display(),
@@ -216,6 +234,7 @@ impl HostAgent {
                 Some(ca)
             }
         };
+
         ca.map(Issuer::Shared).ok_or_else(|| {
             let fix = "run `quorate create-ca` once, and copy its file to every host";
             CertificateError(format!("spec.tls needs {}; {fix}", path.display()))
@@ -243,30 +262,36 @@ impl HostAgent {
     /// Whether all agents answer, and have this host's CA if one is needed. A member without an agent
     /// counts as healthy, but its settings are unknown.
     pub(super) fn are_all_hosts_ready(&self, survey: &Survey, needs_ca: bool) -> bool {
-        let own_ca = self.services.certificates.as_ref().and_then(|it| it.ca.as_ref());
+        let own_ca =
+            self.services.certificates.as_ref().and_then(|certificates| certificates.ca.as_ref());
         let has_ca = |page: &HostPage| {
             page.has_checked_certificates(self.spec_number()) && page.issuing_ca() == own_ca
         };
         let is_ready = |page: &HostPage| !needs_ca || own_ca.is_some() && has_ca(page);
+
         let is_exchanging = needs_ca
             && self.observer.progress().tls().peer_identities() == [PeerIdentity::Any].into();
         let wants_adopted = self.observer.spec().given.has_adopted_certificates();
         let has_exchanged = |page: &HostPage| {
-            page.certificates
-                .as_ref()
-                .is_some_and(|it| it.ca_in_use.is_some() && it.are_adopted == wants_adopted)
+            page.certificates.as_ref().is_some_and(|certificates| {
+                certificates.ca_in_use.is_some() && certificates.are_adopted == wants_adopted
+            })
         };
-        survey.pages.values().all(|it| it.as_ref().is_ok_and(is_ready))
+
+        survey.pages.values().all(|page| page.as_ref().is_ok_and(is_ready))
             && (!is_exchanging || survey.pages().all(has_exchanged))
     }
 
     /// The state of TLS on this host; `None` if the cluster has never had any.
     pub(super) fn report_own_tls(&self) -> Option<TlsStatus> {
-        let (progress, spec) = (self.observer.progress(), &self.observer.spec().given);
-        let (mut tls, goal) = (progress.tls(), spec.tls_goal().unwrap_or_default());
+        let progress = self.observer.progress();
+        let spec = &self.observer.spec().given;
+        let mut tls = progress.tls();
+        let goal = spec.tls_goal().unwrap_or_default();
         if !tls.uses_tls() && !goal.uses_tls() {
             return None;
         }
+
         self.observer.certificates.report(
             &mut tls,
             &goal,
@@ -280,16 +305,20 @@ impl HostAgent {
 pub(super) fn compare_tls(mut tls: TlsStatus, survey: &Survey) -> TlsStatus {
     let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
     let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
-    if let Some((address, page)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
-        let (what, fix) = if page.as_ref().is_ok_and(|it| it.issuing_ca().is_some()) {
+    if let Some((address, page)) = other
+        && !survey.own_addresses.contains(address)
+    {
+        let (what, fix) = if page.as_ref().is_ok_and(|page| page.issuing_ca().is_some()) {
             ("has another CA than this host", "give all hosts the newest one")
         } else {
             ("cannot get its certificates", "see `quorate status` there")
         };
         tls.add_fault(TlsFaultKind::Unusable, Fault::new(format!("{address} {what}"), fix));
     }
-    let reports = survey.pages().flat_map(|it| it.nodes.values()).filter_map(|it| it.tls.as_ref());
-    let clients: BTreeSet<_> = reports.flat_map(|it| &it.plain_text_clients).collect();
+
+    let reports =
+        survey.pages().flat_map(|page| page.nodes.values()).filter_map(|node| node.tls.as_ref());
+    let clients: BTreeSet<_> = reports.flat_map(|report| &report.plain_text_clients).collect();
     tls.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
     tls
 }

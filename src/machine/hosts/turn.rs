@@ -37,11 +37,13 @@ impl Executor for HostAgent {
     }
 
     fn members(&mut self, HostObservation { survey, .. }: &HostObservation) -> Members<'_> {
-        let leader = survey.leader().and_then(|it| survey.place_of(it));
-        let urls = survey.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone()));
+        let leader = survey.leader().and_then(|member| survey.place_of(member));
+        let urls =
+            survey.places.iter().map(|(name, place)| (name.clone(), place.client_url.clone()));
+
         Members {
             client: &self.local.client,
-            endpoints: Vec::from_iter(leader.map(|it| it.client_url.clone())),
+            endpoints: Vec::from_iter(leader.map(|place| place.client_url.clone())),
             client_urls: urls.collect(),
             lease: Some(Lease {
                 until: Timestamp(survey.begun_at.0 + Timing::AGENTS.max_observation_age_ms),
@@ -61,6 +63,7 @@ impl Executor for HostAgent {
             .set_election_timeout(self.observer.spec().wanted.options.election_timeout_ms);
         self.complete_switch()?;
         self.short_logs.recheck().await?;
+
         let seen = self.observe_hosts().await?;
         if self.adopt_proposed_spec(&seen) { self.observe_hosts().await } else { Ok(seen) }
     }
@@ -82,8 +85,10 @@ impl Executor for HostAgent {
     async fn observe(&mut self) -> Result<HostObservation, HostError> {
         let mut seen = self.observe_hosts().await?;
         for _ in 1..MAX_LOOKS_FOR_PERMIT {
-            if self.permitted_member.is_none_or(|it| permit_of_lead_agent(&seen.survey) == Some(it))
-            {
+            let awaits_permit = self
+                .permitted_member
+                .is_some_and(|member| permit_of_lead_agent(&seen.survey) != Some(member));
+            if !awaits_permit {
                 break;
             }
             seen = self.observe_hosts().await?;
@@ -136,6 +141,7 @@ impl Nodes for HostAgent {
             Actor::PermittedAgent(member) if seen.survey.leading_term().is_none() => Some(member),
             _ => None,
         };
+
         match (step, &seen.founding_step) {
             (Step::Found { .. }, Some(step)) | (_, Some(step @ FoundingStep::Adopt(_))) => {
                 self.take_part_in_founding(step).await.map(Some)
@@ -181,7 +187,7 @@ impl Nodes for HostAgent {
         seen: &HostObservation,
         verdict: RolloutRecord,
     ) -> Result<(), HostError> {
-        self.record_progress(&seen.survey, |it| it.rollout = verdict)
+        self.record_progress(&seen.survey, |progress| progress.rollout = verdict)
     }
 
     async fn prune(&mut self, seen: &HostObservation, _: StatusWrite) -> Result<(), HostError> {
@@ -192,8 +198,12 @@ impl Nodes for HostAgent {
 
 impl Security for HostAgent {
     fn recorded_security(&self) -> Result<SecurityProgress, HostError> {
-        let it = self.observer.progress();
-        Ok(SecurityProgress { tls: it.tls(), is_held_for_auth: it.is_held_for_auth, auth: it.auth })
+        let progress = self.observer.progress();
+        Ok(SecurityProgress {
+            tls: progress.tls(),
+            is_held_for_auth: progress.is_held_for_auth,
+            auth: progress.auth,
+        })
     }
 
     async fn read_passwords(&self, auth: &AuthSpec) -> Option<Passwords> {
@@ -213,9 +223,11 @@ impl Security for HostAgent {
         seen: &HostObservation,
         new: SecurityProgress,
     ) -> Result<Option<Outcome>, HostError> {
-        self.record_progress(&seen.survey, |it| {
-            (it.stage, it.previous_stage) = (new.tls.stage, new.tls.previous_stage);
-            (it.is_held_for_auth, it.auth) = (new.is_held_for_auth, new.auth);
+        self.record_progress(&seen.survey, |progress| {
+            progress.stage = new.tls.stage;
+            progress.previous_stage = new.tls.previous_stage;
+            progress.is_held_for_auth = new.is_held_for_auth;
+            progress.auth = new.auth;
         })?;
         Ok(None)
     }

@@ -11,18 +11,24 @@ impl HostAgent {
         let user = self.options.member_user?;
         let mut homes = self.observer.source.lock().nodes.homes();
         homes.retain(|(_, home)| self.observer.source.lock().nodes.has_other_user(home));
-        let refusal = homes.iter().filter(|_| !user.is_root()).find_map(|(node, home)| {
-            let why = match read_config(home) {
-                Ok(Some(config)) => {
-                    find_refusal(user, &self.options.engine, &config, self.observer.home.dir())?
-                }
-                Ok(None) => {
-                    "its config.env is missing, so its files and ports are unknown".to_owned()
-                }
-                Err(why) => why,
-            };
-            Some(format!("{node} keeps its user for now: {why}"))
-        });
+
+        let refusal = if user.is_root() {
+            None
+        } else {
+            homes.iter().find_map(|(node, home)| {
+                let why = match read_config(home) {
+                    Ok(Some(config)) => {
+                        find_refusal(user, &self.options.engine, &config, self.observer.home.dir())?
+                    }
+                    Ok(None) => {
+                        "its config.env is missing, so its files and ports are unknown".to_owned()
+                    }
+                    Err(why) => why,
+                };
+                Some(format!("{node} keeps its user for now: {why}"))
+            })
+        };
+
         self.observer.source.lock().nodes.may_change_user = !homes.is_empty() && refusal.is_none();
         refusal
     }
@@ -31,7 +37,7 @@ impl HostAgent {
     pub(super) fn describe_ignored_user(&self) -> Vec<String> {
         let Some(user) = self.options.member_user else { return Vec::new() };
         let nodes = self.observer.home.nodes().unwrap_or_default();
-        let homes = nodes.iter().map(|it| self.observer.home.node_home(it));
-        homes.filter_map(|it| explain_ignored_user(&it, user)).collect()
+        let homes = nodes.iter().map(|node| self.observer.home.node_home(node));
+        homes.filter_map(|home| explain_ignored_user(&home, user)).collect()
     }
 }

@@ -73,18 +73,21 @@ impl LocalNodes {
     ) -> Result<Outcome, LocalError> {
         // Each failed attempt to found the cluster doubles the pause before the next one.
         let now = self.clock.steady_now();
-        if nodes.iter().any(|n| self.is_in_backoff(n, now)) {
+        if nodes.iter().any(|node| self.is_in_backoff(node, now)) {
             return Ok(not_now("the last bootstrap failed; the next one starts after a pause"));
         }
+
         // All nodes get the same pause. They wait for each other when they start, and with
         // different pauses they might never all run at the same time.
         for node in nodes {
             self.count_start(node, now);
         }
+
         let mut file = self.read_record_file(wanted)?;
-        if file.record.founding.as_ref().is_some_and(|f| f.cluster.is_some()) {
+        if file.record.founding.as_ref().is_some_and(|founding| founding.cluster.is_some()) {
             return Ok(not_now("this home belongs to a cluster that was bootstrapped before"));
         }
+
         // These are all nodes that may hold data of an earlier cluster, also those that the spec no
         // longer has.
         let names: BTreeSet<_> =
@@ -99,9 +102,14 @@ impl LocalNodes {
             if home.disk() != Disk::Empty {
                 return Ok(not_now(format!("{node_name} holds data")));
             }
-            let recorded = file.record.founding.as_ref().map(|f| f.id);
-            let stamp = home.read_stamp()?.filter(|_| !home.has_only_stamp());
-            if stamp.is_some_and(|s| s.founding.is_some() && s.founding == recorded) {
+
+            let recorded = file.record.founding.as_ref().map(|founding| founding.id);
+            let stamp = home.read_stamp()?;
+            if let Some(stamp) = stamp
+                && !home.has_only_stamp()
+                && stamp.founding.is_some()
+                && stamp.founding == recorded
+            {
                 // A node writes the ID of the founding into its stamp, a file in its home, just
                 // before its engine starts. So this node may have acknowledged writes, and lost
                 // them with its data.
@@ -111,17 +119,20 @@ impl LocalNodes {
             }
             locks.push(lock);
         }
+
         if let Some(found) = find_existing_member(wanted).await {
             // This is an error and not `Outcome::NotNow`, which would be tried again: as soon as
             // that member stopped, a new cluster would be founded, and the clients of the old one
             // would find it empty.
             return Err(found.into());
         }
+
         for (node_name, lock) in names.iter().zip(&locks) {
             // No node has data. So a stamp, the file that names the owner of the data, can only be
             // left from a start that never wrote any.
             self.home.node_home(node_name).clear_stamp(lock)?;
         }
+
         let founding = Founding::new(wanted.defaults.founding_id(random_id()?), wanted);
         let id = founding.id;
         file.record.founding = Some(self.with_restore_status(founding));
@@ -145,9 +156,11 @@ impl LocalNodes {
     ) -> Result<Outcome, LocalError> {
         let mut file = self.read_record_file(wanted)?;
         for (count, name) in (1..).zip(nodes) {
-            let Some(founding) = file.record.founding.as_mut().filter(|f| f.id == id) else {
+            let Some(founding) = file.record.founding.as_mut().filter(|founding| founding.id == id)
+            else {
                 return Ok(not_now("the record holds another bootstrap"));
             };
+
             // A node may be started again if it has promised to found this cluster with the others,
             // and its engine has not run since.
             let has_promised =
@@ -155,16 +168,12 @@ impl LocalNodes {
             if !founding.started.insert(name.clone()) && !has_promised {
                 return Ok(not_now(format!("{name} was started before")));
             }
+
             let founding = founding.clone();
             self.home.write_record(&file)?;
             let config = self.founding_config(wanted, &founding, name);
-            self.launch(
-                wanted,
-                name,
-                &config,
-                ExpectedIds { founding: Some(id), ..ExpectedIds::default() },
-            )
-            .await?;
+            let ids = ExpectedIds { founding: Some(id), ..ExpectedIds::default() };
+            self.launch(wanted, name, &config, ids).await?;
             test_abort::abort_after_founder_start(count);
         }
         Ok(Outcome::Done)
@@ -180,15 +189,17 @@ impl LocalNodes {
         id: FoundingId,
     ) -> Result<Outcome, LocalError> {
         let recorded = self.read_record_file(wanted)?.record.founding;
-        let Some(founding) = recorded.filter(|it| it.id == id) else {
+        let Some(founding) = recorded.filter(|founding| founding.id == id) else {
             return Ok(not_now("the record holds another bootstrap"));
         };
+
         let step = Step::Found { nodes: nodes.to_owned(), founding: Some(id) };
         let mut outcome = not_now("its last start failed; the next one follows after a pause");
         for name in nodes {
             if self.must_delay_start(name) {
                 continue;
             }
+
             test_abort::abort_before(&step);
             let config = self.founding_config(wanted, &founding, name);
             let ids = ExpectedIds { founding: Some(id), ..ExpectedIds::default() };
@@ -204,7 +215,7 @@ impl LocalNodes {
     fn founding_config(&self, wanted: &Wanted, founding: &Founding, name: &NodeName) -> NodeConfig {
         let mut config = self.node_config(wanted, &[], name);
         config.initial_cluster =
-            founding.nodes.iter().map(|(n, url)| (n.0.clone(), url.clone())).collect();
+            founding.nodes.iter().map(|(node, url)| (node.0.clone(), url.clone())).collect();
         config.initial_cluster_state = InitialState::New;
         config.initial_cluster_token.clone_from(&founding.token);
         config
@@ -222,8 +233,9 @@ impl LocalNodes {
         seen: &Observed,
         nodes: &[StartNode],
     ) -> Result<Outcome, LocalError> {
-        let founding = seen.record.founding.as_ref().map(|f| f.id);
+        let founding = seen.record.founding.as_ref().map(|founding| founding.id);
         let members = seen.members.known().map_or(&[][..], |list| &list.members);
+
         let mut outcome = not_now("these nodes were started a moment ago");
         for StartNode { node, member, replaces } in nodes {
             if self.must_delay_start(node) {
@@ -233,6 +245,7 @@ impl LocalNodes {
                 outcome = refusal;
                 continue;
             }
+
             let config = if wanted.nodes.contains_key(node) {
                 let mut config = self.node_config(wanted, members, node);
                 config.initial_cluster_state = InitialState::Existing;
@@ -242,6 +255,7 @@ impl LocalNodes {
                 // until it is removed, so the node is started with its last configuration.
                 self.last_config(node)?
             };
+
             let ids = ExpectedIds { founding, member: Some(*member), replaces: *replaces };
             if let Err(error) = self.launch(wanted, node, &config, ids).await {
                 // The other nodes are started all the same, and this one is tried again after a
@@ -265,10 +279,11 @@ impl LocalNodes {
         member: MemberId,
         members: &[Member],
     ) -> Result<Option<Outcome>, LocalError> {
-        let listed = members.iter().find(|m| m.id == member);
-        if !listed.is_some_and(|m| m.role == Role::Voter && !m.is_started()) {
+        let listed = members.iter().find(|listed| listed.id == member);
+        if !listed.is_some_and(|listed| listed.role == Role::Voter && !listed.is_started()) {
             return Ok(None);
         }
+
         let Some(mut file) = self.home.read_record()? else {
             return Ok(Some(not_now("cluster.json is gone; nothing is adopted without a record")));
         };
@@ -361,8 +376,10 @@ impl LocalNodes {
         self.home.check_lock()?;
         let home = self.home.node_home(name);
         home.create()?;
+
         let text = render::print_env(config)
             .map_err(|source| LocalError::Config { path: home.config_env_path(), source })?;
+
         // A status that cannot be read may have said that authentication is enabled.
         let auth = self.home.read_status::<quorate_cluster::auth::AuthStatus>();
         let avoids_v2_api = auth.map_or(true, |auth| wanted.avoids_v2_api(auth.as_ref()));
@@ -372,13 +389,17 @@ impl LocalNodes {
             .map(|(flag, value)| (render::env_name(&flag), value))
             .chain([(quorate_cluster::AVOIDS_V2_VARIABLE.to_owned(), avoids_v2_api.to_string())])
             .collect();
+
         let engine = self.engine_in_force();
         let is_taken_back = change_trial::record_start(&home, &engine, config, &wanted.rollout)?;
         home.write_config_env(&text)?;
         let before = home.read_state()?;
-        let founding = self.home.read_record()?.and_then(|it| it.record.founding);
-        let restores = founding.is_some_and(|it| it.is_restore() && it.cluster.is_none());
+
+        let founding = self.home.read_record()?.and_then(|file| file.record.founding);
+        let restores =
+            founding.is_some_and(|founding| founding.is_restore() && founding.cluster.is_none());
         let snapshot = restores.then(|| self.snapshot_path());
+
         // The owner is changed after root has created the last file in the node's home.
         let log = open_log(&home.log_path(), home.open_options())?;
         let user = self.prepare_user(&home, &engine, config)?;
@@ -389,14 +410,18 @@ impl LocalNodes {
             let copy = self.home.credentials_copy_dir().to_string_lossy().into_owned();
             environment.insert(render::env_name(CREDENTIALS_SETTING), copy);
         }
+
         let snapshot = snapshot.as_deref();
         let child = process::spawn_node(&home, &engine, &environment, ids, snapshot, log, user)?;
         self.unreported_exits.reap(name.clone(), child, ids.member);
         // The planner starts a node only after its lock was found free, so a process that survived
         // SIGKILL has ended by now.
         self.unstoppable.remove(name);
+
         process::wait_for_new_state(&home, before.as_ref()).await;
-        if is_taken_back && home.read_state()?.map(|it| it.wrapper) != before.map(|it| it.wrapper) {
+        if is_taken_back
+            && home.read_state()?.map(|state| state.wrapper) != before.map(|state| state.wrapper)
+        {
             change_trial::end_trial(&home);
         }
         Ok(())
@@ -415,6 +440,7 @@ impl LocalNodes {
         if let Some(why) = user.and_then(find_refusal) {
             return Err(LocalError::MemberUser(why));
         }
+
         self.give_home_to(home, user)?;
         Ok(user)
     }
@@ -426,7 +452,7 @@ impl LocalNodes {
         why: StopReason,
     ) -> Result<Outcome, LocalError> {
         let home = self.home.node_home(node);
-        let running = home.read_state()?.and_then(|s| s.member);
+        let running = home.read_state()?.and_then(|state| state.member);
         if let (Some(expected), Some(running)) = (member, running)
             && expected != running
         {
@@ -437,6 +463,7 @@ impl LocalNodes {
         {
             return Ok(not_now(format!("{node} has left the barrier")));
         }
+
         match process::stop_node_processes(&home, why == StopReason::Silent).await {
             // This is not returned as an error, because that would delay the steps for the other
             // nodes.
@@ -446,6 +473,7 @@ impl LocalNodes {
             }
             other => other?,
         }
+
         // The next start is planned and not caused by a failure, so it needs no pause.
         self.recent_starts.remove(node);
         Ok(Outcome::Done)
@@ -461,15 +489,18 @@ impl LocalNodes {
         seen: &Observed,
     ) -> Result<(), LocalError> {
         let Some(list) = seen.members.known() else { return Ok(()) };
-        let founding = seen.record.founding.as_ref().map(|it| it.id);
+
+        let founding = seen.record.founding.as_ref().map(|founding| founding.id);
         let keep = usize::try_from(wanted.remediation.keep_aside.max(1)).unwrap_or(usize::MAX);
         for node in wanted.nodes.keys() {
             let home = self.home.node_home(node);
             // Reading the data may take a child process, which is too much for every turn.
-            let basis = (aside::list(&home)?, list.members.iter().map(|it| it.id).collect(), keep);
+            let basis =
+                (aside::list(&home)?, list.members.iter().map(|member| member.id).collect(), keep);
             if self.pruned.get(node) == Some(&basis) {
                 continue;
             }
+
             let retention = aside::retention(&home, list, founding)?;
             aside::delete(&home, retention.surplus(keep))?;
             self.pruned.insert(node.clone(), basis);
@@ -482,10 +513,14 @@ impl LocalNodes {
 
     /// The warnings that have not been returned before.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        let new = self.warnings.iter_mut().filter_map(|(text, is_shown)| {
-            (!std::mem::replace(is_shown, true)).then(|| format!("warning: {text}"))
-        });
-        new.collect()
+        let mut new = Vec::new();
+        for (text, is_shown) in &mut self.warnings {
+            if !*is_shown {
+                *is_shown = true;
+                new.push(format!("warning: {text}"));
+            }
+        }
+        new
     }
 
     /// Removes the configuration and the state of a node that the spec no longer has. Its data is
@@ -499,6 +534,7 @@ impl LocalNodes {
         let Some(lock) = home.try_lock()? else {
             return Ok(not_now(format!("{node} still runs")));
         };
+
         match (home.disk(), data_of) {
             (Disk::Empty, _) => {}
             (_, Some(member)) => {
@@ -506,6 +542,7 @@ impl LocalNodes {
             }
             (_, None) => return Ok(not_now(format!("{node} holds data that was not seen before"))),
         }
+
         home.remove_node_files(&lock)?;
         self.recent_starts.remove(node);
         Ok(Outcome::Done)

@@ -32,8 +32,9 @@ impl LocalNodes {
         backup: Option<&BackupSpec>,
     ) -> Result<Option<BackupStatus>, LocalError> {
         let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
-        let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
-        let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
+        let configs = nodes.iter().map(|node| read_config(&self.home.node_home(node)));
+        let urls: Vec<_> = configs.filter_map(|config| config.ok()??.reconciler_url()).collect();
+
         let status = self.run_backup_job(backup, &urls, None, false).await?;
         self.home.update_status(status.as_ref())?;
         Ok(status)
@@ -53,15 +54,21 @@ impl LocalNodes {
             return Ok(self.backup_job.status());
         }
         self.backup_times.checked_at = Some(now);
+
         let file = self.home.read_record()?;
         let name = file.as_ref().map(|file| ClusterName::without_namespace(&file.name));
         let founding = file.and_then(|file| file.record.founding);
-        let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
-        let wanted =
-            backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
-        let wanted = wanted.map(|it| it.with_full_after(self.backup_times.full_requested_at));
-        let wanted = wanted.zip(name).map(|(job, name)| job.with_cluster_name(&name));
+        let is_founded = founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
+        let backup = if is_founded { backup } else { None };
+
+        let command = backup
+            .map(|backup| self.home.backup_job_command(backup, root_password_file))
+            .transpose()?;
+        let command = command.zip(name).map(|(command, name)| {
+            command.with_full_after(self.backup_times.full_requested_at).with_cluster_name(&name)
+        });
+
         let began_with_data = began_with_data || founding.is_some_and(|own| own.is_restore());
-        Ok(self.backup_job.keep_running(backup.zip(wanted), endpoints, began_with_data).await)
+        Ok(self.backup_job.keep_running(backup.zip(command), endpoints, began_with_data).await)
     }
 }

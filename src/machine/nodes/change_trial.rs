@@ -54,7 +54,10 @@ pub(crate) fn present_programs(engine: &Engine) -> Option<Programs> {
     if let Engine::Upstream(path) = engine {
         paths.push(path);
     }
-    paths.iter().map(|it| it.metadata().ok().map(|it| (it.len(), it.mtime()))).collect()
+    paths
+        .iter()
+        .map(|path| path.metadata().ok().map(|metadata| (metadata.len(), metadata.mtime())))
+        .collect()
 }
 
 /// The binaries with which a node was last started, if they are known.
@@ -81,14 +84,17 @@ pub(super) fn record_start(
     if policy.asks_for_restart(last_restart_request(home).as_deref()) {
         write_json(home.dir(), RESTART_FILE, &policy.restarted_at)?;
     }
+
     let next = Setup::new(present_programs(engine), config);
-    let last = read_config(home).ok().flatten().map(|it| Setup::new(last_programs(home), &it));
+    let last =
+        read_config(home).ok().flatten().map(|config| Setup::new(last_programs(home), &config));
     let mut is_taken_back = false;
     match (Setup::read(home), last) {
         (Ok(None), Some(last)) if last != next => last.write(home)?,
         (Ok(Some(served)), last) => is_taken_back = served == next || last.is_none(),
         _ => {}
     }
+
     if last_programs(home) != next.programs {
         write_json(home.dir(), PROGRAMS_FILE, &next.programs)?;
     }
@@ -127,10 +133,12 @@ mod tests {
         home.create().unwrap();
         let former = include_str!("../../../crates/cluster/tests/golden/three_hosts/etcd1.env");
         let changed = format!("{former}ETCD_SNAPSHOT_COUNT=7000\n");
+
         for (text, expected) in
             [(former, (false, false)), (&changed, (false, true)), (former, (true, true))]
         {
-            let (config, policy) = (parse_env(text).unwrap(), RolloutPolicy::default());
+            let config = parse_env(text).unwrap();
+            let policy = RolloutPolicy::default();
             let is_taken_back = record_start(&home, &Engine::Embedded, &config, &policy).unwrap();
             home.write_config_env(text).unwrap();
             assert_eq!((is_taken_back, is_on_trial(&home, &Disk::Empty)), expected);

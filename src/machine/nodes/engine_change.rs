@@ -40,10 +40,12 @@ impl LocalNodes {
         status: &Status,
     ) -> Option<Vote> {
         let home = self.home.node_home(node);
-        if status.role != Role::Voter || home.read_state().ok()?.is_some_and(|it| it.etcd.is_some())
+        if status.role != Role::Voter
+            || home.read_state().ok()?.is_some_and(|state| state.etcd.is_some())
         {
             return None;
         }
+
         if let Entry::Vacant(entry) = self.etcd_logs.votes.entry(status.member) {
             let version = EtcdVersion::from_number(&status.version)?;
             let vote = match findings::read_summary(home.clone()).await {
@@ -62,7 +64,7 @@ impl LocalNodes {
         let etcd = |programs: Option<Programs>| programs?.get(1).copied();
         let last = || etcd(last_programs(&self.home.node_home(node)));
         etcd(present_programs(&self.engine_in_force()))
-            .is_some_and(|now| last().is_some_and(|it| it != now))
+            .is_some_and(|now| last().is_some_and(|last| last != now))
     }
 
     /// Makes the check that a running node would make at its next start, and returns why it fails.
@@ -75,8 +77,8 @@ impl LocalNodes {
         client: &Client,
     ) -> Option<String> {
         let Engine::Upstream(path) = self.engine_in_force() else { return None };
-        let (home, programs) =
-            (self.home.node_home(node), present_programs(&self.engine_in_force()));
+        let home = self.home.node_home(node);
+        let programs = present_programs(&self.engine_in_force());
         let serves = status.leader.is_some() && home.config_env_path().exists();
         if !serves || programs == last_programs(&home) {
             return None;
@@ -85,6 +87,7 @@ impl LocalNodes {
         if let Some(release) = EtcdRelease::from_number(&status.version) {
             admission::record_served_version(&home, status.member, release);
         }
+
         let version = match &self.installed_etcd {
             Some((asked, version)) if *asked == programs => *version,
             _ => match ask_version(&path).await {
@@ -93,6 +96,7 @@ impl LocalNodes {
             },
         };
         self.installed_etcd = Some((programs, version));
+
         let peers = Peers { urls: &[peer_url.to_owned()], peer_client, client };
         let admitted = async {
             admission::check_restart(version, &home, peers.urls, peer_client).await?;
@@ -101,18 +105,21 @@ impl LocalNodes {
         if let Err(refusal) = admitted.await {
             return Some(refusal.detail);
         }
-        let (key, snapshot) =
-            ((status.member, version), wal::newest_snapshot_path(&home.data_dir()));
-        if self.etcd_logs.refusals.get(&key).is_none_or(|it| it.0 != snapshot) {
-            let refusal = v2_requests::check_log(version, &home).await.err().map(|it| it.detail);
+
+        let key = (status.member, version);
+        let snapshot = wal::newest_snapshot_path(&home.data_dir());
+        if self.etcd_logs.refusals.get(&key).is_none_or(|(checked, _)| *checked != snapshot) {
+            let refusal =
+                v2_requests::check_log(version, &home).await.err().map(|refusal| refusal.detail);
             self.etcd_logs.refusals.insert(key, (snapshot, refusal));
         }
-        self.etcd_logs.refusals.get(&key)?.1.clone()
+        let (_, refusal) = self.etcd_logs.refusals.get(&key)?;
+        refusal.clone()
     }
 }
 
 async fn ask_version(path: &Path) -> Result<EtcdVersion, String> {
     let binary = tokio::time::timeout(VERSION_TIMEOUT, EtcdBinary::new(path)).await;
     let binary = binary.map_err(|_| format!("{} does not print its version", path.display()))?;
-    Ok(binary.map_err(|it| it.detail)?.version())
+    Ok(binary.map_err(|refusal| refusal.detail)?.version())
 }

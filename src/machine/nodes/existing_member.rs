@@ -27,18 +27,22 @@ pub(crate) async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMemb
     if answers.is_empty() {
         return None;
     }
-    let ids = wanted.nodes.values().map(|it| founding_member_id([&*it.peer_url], &wanted.token));
+
+    let ids =
+        wanted.nodes.values().map(|node| founding_member_id([&*node.peer_url], &wanted.token));
     let own_cluster = founding_cluster_id(ids);
     let node_processes = discover_processes();
-    let members = answers.into_iter().map(|(url, cluster)| {
+    let mut members = answers.into_iter().map(|(url, cluster)| {
         let holder =
             listen_urls::socket_address(&url).ok().and_then(sockets::find_listening_process);
         ExistingMember { url, cluster, holder }
     });
-    let found = members.into_iter().find(|it| {
-        let is_node = |pid| node_processes.iter().any(|node| node.process.pid == pid);
-        it.cluster == Some(own_cluster) || it.holder.as_ref().is_none_or(|holder| is_node(holder.0))
+    let is_node = |pid| node_processes.iter().any(|node| node.process.pid == pid);
+    let found = members.find(|member| {
+        member.cluster == Some(own_cluster)
+            || member.holder.as_ref().is_none_or(|(pid, _)| is_node(*pid))
     })?;
+
     // If no process holds the port, the member may have ended since it answered, so it is asked
     // again.
     let still_answers = found.holder.is_some() || ask_for_member(&found.url).await.is_some();
@@ -47,20 +51,24 @@ pub(crate) async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMemb
 
 /// The URL under which a member answers at this address, and its cluster unless it requires TLS.
 async fn ask_for_member(peer_url: &str) -> Option<(String, Option<ClusterId>)> {
-    let [plain, encrypted] = [false, true].map(|uses_tls| with_scheme(peer_url, uses_tls));
+    let plain = with_scheme(peer_url, false);
+    let encrypted = with_scheme(peer_url, true);
+
     match peer::cluster_id(&plain, TimeLimit::Answer).await {
         Ok(cluster) => Some((plain, Some(cluster))),
         Err(ClientError::Unreachable { .. } | ClientError::Timeout { .. }) => None,
         Err(_) => {
             let settings =
                 TlsSettings { server_trust: ServerTrust::Unverified, ..TlsSettings::default() };
-            let (tls, url) = (Tls::load(settings).ok()?, encrypted.parse().ok()?);
+            let tls = Tls::load(settings).ok()?;
+            let url = encrypted.parse().ok()?;
             let handshake = timeout(PATIENT_TIMEOUT, tls.connect(&url, HttpVersions::Http1));
+
             // With TLS 1.2, the missing client certificate already fails the handshake.
-            let speaks_tls =
-                handshake.await.ok()?.err().is_none_or(|error| {
-                    find_rejection(&error).is_some_and(|why| why != NO_TLS_REASON)
-                });
+            let speaks_tls = match handshake.await.ok()? {
+                Ok(_) => true,
+                Err(error) => find_rejection(&error).is_some_and(|why| why != NO_TLS_REASON),
+            };
             speaks_tls.then_some((encrypted, None))
         }
     }

@@ -29,14 +29,17 @@ pub(crate) fn find_user(name: &str) -> Result<Option<User>, BadInput> {
     if name == "root" {
         return Ok(Some(User::ROOT));
     }
+
     let output = programs::command("getent").args(["passwd", "--", name]).output();
     let output = output.map_err(|error| {
         BadInput(format!("cannot look up the user {name} with getent: {error}; install it"))
     })?;
+
     let entry = String::from_utf8_lossy(&output.stdout);
-    let mut ids = entry.split(':').skip(2).map(|it| it.parse().ok());
-    let ids = ids.next().flatten().zip(ids.next().flatten());
-    match ids.map(|(id, group_id)| User { id, group_id }) {
+    let mut ids = entry.split(':').skip(2).map(|field| field.parse().ok());
+    let id = ids.next().flatten();
+    let group_id = ids.next().flatten();
+    match id.zip(group_id).map(|(id, group_id)| User { id, group_id }) {
         Some(user) if user.group_id == 0 && !user.is_root() => Err(BadInput(format!(
             "the user {name} has root's group, and could read its files; give it a group of its own"
         ))),
@@ -48,12 +51,14 @@ pub(crate) fn find_user(name: &str) -> Result<Option<User>, BadInput> {
 pub(crate) fn find_user_of_process(pid: u32) -> Option<String> {
     // The directory in /proc belongs to root if the process has changed its user.
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let ids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
+    let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     let effective_id = ids.split_whitespace().nth(1)?;
+
     let entry = programs::command("getent").args(["passwd", effective_id]).output();
-    let entry =
-        entry.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
-    Some(entry.split_once(':').map_or(effective_id, |it| it.0).to_owned())
+    let entry = entry
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
+    Some(entry.split_once(':').map_or(effective_id, |(name, _)| name).to_owned())
 }
 
 /// As [`find_user`], for a user that has to exist.
@@ -79,11 +84,11 @@ pub(crate) fn choose_user(
         Some(service) => {
             let is_in_home = [home.dir(), &real_path(home.dir())]
                 .iter()
-                .any(|it| service.data_dir.starts_with(it));
+                .any(|dir| service.data_dir.starts_with(dir));
             is_in_home.then_some(User { id: service.user_id, group_id: service.group_id })
         }
     };
-    Ok(user.filter(|it| !it.is_root() && rustix::process::geteuid().is_root()))
+    Ok(user.filter(|user| !user.is_root() && rustix::process::geteuid().is_root()))
 }
 
 /// Why this user cannot run a member with this engine and configuration, with the fix. Files in the
@@ -95,11 +100,13 @@ pub(crate) fn find_refusal(
     home: &Path,
 ) -> Option<String> {
     let find_denial = |check, path: &Path, what: String| {
-        (!path.starts_with(home) && is_denied(user, check, path)).then(|| {
-            describe_closed_dirs(user, path)
-                .unwrap_or_else(|| format!("{what}; give it or its group access"))
-        })
+        if path.starts_with(home) || !is_denied(user, check, path) {
+            return None;
+        }
+        describe_closed_dirs(user, path)
+            .or_else(|| Some(format!("{what}; give it or its group access")))
     };
+
     let problem = describe_closed_dirs(user, home)
         .or_else(|| describe_closed_program(user))
         .or_else(|| match engine {
@@ -126,12 +133,13 @@ fn describe_closed_dirs(user: User, path: &Path) -> Option<String> {
     let above = path
         .ancestors()
         .skip(1)
-        .filter(|it| *it != Path::new(quorate_agent::paths::HOST_HOMES_DIR));
+        .filter(|dir| *dir != Path::new(quorate_agent::paths::HOST_HOMES_DIR));
     let mut denied: Vec<_> =
-        above.filter(|it| it.exists()).take_while(|it| is_denied(user, "-x", it)).collect();
+        above.filter(|dir| dir.exists()).take_while(|dir| is_denied(user, "-x", dir)).collect();
     let uppermost = denied.pop()?;
+
     // The kernel denies everything below that one, so only the modes tell which of those are closed too.
-    let below = denied.into_iter().rev().filter(|it| !has_execute_bit(user, it));
+    let below = denied.into_iter().rev().filter(|dir| !has_execute_bit(user, dir));
     let closed: Vec<_> = once(uppermost).chain(below).map(Path::to_string_lossy).collect();
     Some(format!("enter {}; run `chmod o+x {}`", uppermost.display(), closed.join(" ")))
 }
@@ -144,11 +152,15 @@ fn describe_closed_program(user: User) -> Option<String> {
 }
 
 fn has_execute_bit(user: User, path: &Path) -> bool {
-    path.metadata().is_ok_and(|it| match (it.uid() == user.id, it.gid() == user.group_id) {
-        (true, _) => it.mode() & 0o100 != 0,
-        (false, true) => it.mode() & 0o010 != 0,
-        (false, false) => it.mode() & 0o001 != 0,
-    })
+    let Ok(metadata) = path.metadata() else { return false };
+    let bit = if metadata.uid() == user.id {
+        0o100
+    } else if metadata.gid() == user.group_id {
+        0o010
+    } else {
+        0o001
+    };
+    metadata.mode() & bit != 0
 }
 
 /// Why a request for this user has no effect on a node; `None` if it has.
@@ -164,20 +176,27 @@ pub(crate) fn explain_ignored_user(home: &NodeHome, requested: User) -> Option<S
 
 /// The files that a node reads because its settings name them, each with the setting.
 fn named_files(config: &NodeConfig) -> impl Iterator<Item = (&str, &Path)> {
-    let files = config.extra.iter().filter(|it| it.0.ends_with("-file"));
+    let files = config.extra.iter().filter(|(setting, _)| setting.ends_with("-file"));
     let files = files.map(|(setting, path)| (setting.as_str(), path.as_str()));
-    let token = config.extra.get("auth-token").into_iter().flat_map(|it| it.split(','));
-    let keys = token.filter_map(|it| it.strip_prefix("pub-key=").or(it.strip_prefix("priv-key=")));
+
+    let token = config.extra.get("auth-token").into_iter().flat_map(|value| value.split(','));
+    let keys = token
+        .filter_map(|option| option.strip_prefix("pub-key=").or(option.strip_prefix("priv-key=")));
+
     let all = files.chain(keys.map(|path| ("auth-token", path)));
-    all.map(|(setting, path)| (setting, Path::new(path))).filter(|it| it.1.is_absolute())
+    all.map(|(setting, path)| (setting, Path::new(path))).filter(|(_, path)| path.is_absolute())
 }
 
 fn find_privileged_port(config: &NodeConfig) -> Option<u16> {
-    let first = std::fs::read_to_string(FIRST_PORT_FILE).ok().and_then(|it| it.trim().parse().ok());
-    let extra = [HTTP_URLS_SETTING, METRICS_URLS_SETTING].map(|it| extra_urls(config, it)).concat();
+    let configured = std::fs::read_to_string(FIRST_PORT_FILE).ok();
+    let first = configured.and_then(|text| text.trim().parse().ok()).unwrap_or(DEFAULT_FIRST_PORT);
+
+    let extra = [HTTP_URLS_SETTING, METRICS_URLS_SETTING]
+        .map(|setting| extra_urls(config, setting))
+        .concat();
     let urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls).chain(&extra);
-    let ports = urls.filter_map(|it| Some(socket_address(it).ok()?.port()));
-    ports.filter(|it| (1..first.unwrap_or(DEFAULT_FIRST_PORT)).contains(it)).min()
+    let ports = urls.filter_map(|url| Some(socket_address(url).ok()?.port()));
+    ports.filter(|port| (1..first).contains(port)).min()
 }
 
 #[cfg(test)]
@@ -194,17 +213,19 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return quorate_testkit::skip_outside_ci("only root can act as another user");
         }
+
         let root = tempfile::tempdir_in("/tmp").unwrap();
-        let dirs = ["a", "a/open", "a/open/b"].map(|it| root.path().join(it));
+        let dirs = ["a", "a/open", "a/open/b"].map(|name| root.path().join(name));
         let set_mode = |dir: &Path, mode| fs::set_permissions(dir, PermissionsExt::from_mode(mode));
         set_mode(root.path(), 0o755).unwrap();
         for (dir, mode) in dirs.iter().zip([0o700, 0o711, 0o750]) {
             fs::create_dir(dir).and_then(|()| set_mode(dir, mode)).unwrap();
         }
-        let [upper, _, lower] = dirs.each_ref().map(|it| it.display());
+
+        let [upper, _, lower] = dirs.each_ref().map(|dir| dir.display());
         let describe = || describe_closed_dirs(MEMBER, &dirs[2].join("missing/home"));
         assert_eq!(describe().unwrap(), format!("enter {upper}; run `chmod o+x {upper} {lower}`"));
-        dirs.iter().try_for_each(|it| set_mode(it, 0o711)).unwrap();
+        dirs.iter().try_for_each(|dir| set_mode(dir, 0o711)).unwrap();
         assert_eq!(describe(), None);
     }
 
@@ -213,6 +234,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return quorate_testkit::skip_outside_ci("only root can give files away");
         }
+
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
         let owner = |name: &str| path(name).symlink_metadata().unwrap().uid();
@@ -220,11 +242,13 @@ mod tests {
             symlink(path(target), path(name)).unwrap();
             lchown(path(name), Some(MEMBER.id), None).unwrap();
         };
+
         for dir in ["node/aside/former", "disk/log", "secrets"] {
             fs::create_dir_all(path(dir)).unwrap();
         }
         fs::write(path("secrets/key"), "secret").unwrap();
         symlink(path("disk"), path("node/data")).unwrap();
+
         let home = NodeHome::new(path("node"));
         assert_eq!(home.member_user(), None);
         home.give_to(MEMBER).unwrap();

@@ -1,8 +1,8 @@
 //! Runs the nodes of a cluster as processes of this machine.
 //!
-//! Before each step, the state is read again, from the nodes' home directories and from
-//! the members. What it keeps in memory, such as since when a node does not answer and how often it
-//! was started, is lost when `quorate up` restarts. Delays then start over.
+//! Before each step, the state is read again, from the nodes' home directories and from the
+//! members. What [`LocalNodes`] keeps in memory, such as since when a node does not answer and how
+//! often it was started, is lost when `quorate up` restarts. Delays then start over.
 
 mod act;
 mod backup;
@@ -284,14 +284,22 @@ impl LocalNodes {
     pub fn update_record(&mut self, seen: Option<&Observed>) -> Result<(), LocalError> {
         self.home.check_lock()?;
         let Some(file) = self.home.read_record()? else { return Ok(()) };
+
         let mut updated = file.clone();
-        membership::record_cluster_id(&mut updated.record, seen.and_then(|s| s.members.known()));
+        membership::record_cluster_id(
+            &mut updated.record,
+            seen.and_then(|seen| seen.members.known()),
+        );
+
         let requests = self.home.pending_replace_requests()?;
         // A request gets the clock of the ledger, which differs from the command's once it was set.
         let at = self.clock.steady_now();
-        let taken = requests.iter().map(|(node, it)| (node.clone(), ReplaceRequest { at, ..*it }));
+        let taken = requests
+            .iter()
+            .map(|(node, request)| (node.clone(), ReplaceRequest { at, ..*request }));
         updated.record.requests.extend(taken);
         self.history.record_times.drop_expired(&mut updated.record, at);
+
         if updated != file {
             self.home.write_record(&updated)?;
         }

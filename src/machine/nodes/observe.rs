@@ -70,26 +70,32 @@ impl LocalNode {
     /// nodes again and again until they are ready. What it reads then is not counted, because it is
     /// no progress.
     pub(crate) fn read_mib(&self) -> u64 {
-        let past_barrier = self.reading.state.as_ref().filter(|it| it.phase != NodePhase::Barrier);
-        past_barrier.map_or(0, |it| it.read_mib)
+        let past_barrier =
+            self.reading.state.as_ref().filter(|state| state.phase != NodePhase::Barrier);
+        past_barrier.map_or(0, |state| state.read_mib)
     }
 
     /// Which certificates the running engine has loaded.
     pub(crate) fn tls(&self) -> Option<&TlsReport> {
-        let is_running = matches!(self.process(), Process::Running { .. });
-        self.reading.state.as_ref().filter(|_| is_running)?.tls.as_ref()
+        self.running_state()?.tls.as_ref()
     }
 
     /// What the running node has found in the data of its upstream etcd; `None` if it has not looked.
     pub(crate) fn etcd_findings(&self) -> Option<quorate_cluster::EtcdFindings> {
-        let is_running = matches!(self.process(), Process::Running { .. });
-        self.reading.state.as_ref().filter(|_| is_running)?.etcd
+        self.running_state()?.etcd
     }
 
     /// Whether the data directory was deleted under the running engine.
     pub(crate) fn is_data_gone(&self) -> bool {
-        self.reading.state.as_ref().is_some_and(|it| it.data_gone)
-            && matches!(self.process(), Process::Running { .. })
+        self.running_state().is_some_and(|state| state.data_gone)
+    }
+
+    /// The content of the state file, if the node runs.
+    fn running_state(&self) -> Option<&NodeState> {
+        match self.process() {
+            Process::Running { .. } => self.reading.state.as_ref(),
+            Process::Stopped | Process::Preparing | Process::Unknown(_) => None,
+        }
     }
 
     /// How a stopped node ended, as the node wrote it or as its parent process saw it (`observed`).
@@ -98,13 +104,15 @@ impl LocalNode {
         let state = self.reading.state.as_ref();
         match self.process() {
             Process::Stopped => {}
-            Process::Running { .. } => return state.and_then(|s| s.complaint.clone()),
+            Process::Running { .. } => return state.and_then(|state| state.complaint.clone()),
             Process::Preparing | Process::Unknown(_) => return None,
         }
-        let written = state.filter(|s| s.phase == NodePhase::Ended).and_then(|s| s.exit.clone());
+
+        let ended = state.filter(|state| state.phase == NodePhase::Ended);
+        let written = ended.and_then(|state| state.exit.clone());
         // An exit whose time lies in the future would otherwise hide all later ones.
-        let is_misdated = |it: &Exit| observed.is_some() && it.at.is_in_future(Clock.now());
-        later_exit(written.filter(|it| !is_misdated(it)), observed)
+        let is_misdated = |exit: &Exit| observed.is_some() && exit.at.is_in_future(Clock.now());
+        later_exit(written.filter(|exit| !is_misdated(exit)), observed)
     }
 }
 
@@ -118,41 +126,36 @@ impl LocalNodes {
         let mut rollout = self.read_rollout(wanted);
         let names: BTreeSet<_> =
             self.home.nodes()?.into_iter().chain(wanted.nodes.keys().cloned()).collect();
-        let read = |name: NodeName| {
-            let mut local_node = read_node(&self.home.node_home(&name));
-            if self.is_unstoppable(&name) && local_node.reading.process != Process::Stopped {
-                let why = "it was killed and its process has not ended: its disk may hang";
-                local_node.reading.process = Process::Unknown(why.to_owned());
-            }
-            (name, local_node)
-        };
-        let local_nodes: BTreeMap<_, _> = names.into_iter().map(read).collect();
-        if local_nodes.values().any(|it| it.config.as_ref().is_some_and(NodeConfig::uses_tls)) {
+        let local_nodes = self.read_local_nodes(names);
+        if local_nodes.values().any(|node| node.config.as_ref().is_some_and(NodeConfig::uses_tls)) {
             self.load_certificates();
         }
 
         let endpoints: BTreeMap<_, _> = local_nodes
             .iter()
             .filter(|(name, local_node)| self.may_run(name, local_node.process()))
-            .filter_map(|(n, local_node)| Some((n.clone(), client_url(wanted, n, local_node)?)))
+            .filter_map(|(name, node)| Some((name.clone(), client_url(wanted, name, node)?)))
             .collect();
         let StatusAnswers { statuses, refused } =
             self.read_statuses(&endpoints, &local_nodes).await;
-        // A member of another cluster may answer at these addresses. It is not asked for the member
-        // list.
-        let expected = file.record.founding.as_ref().map(Founding::cluster_id);
-        let is_in_cluster = |s: &Status| expected.is_none_or(|cluster| s.cluster == cluster);
+
         // These nodes gave no Status, but do not count as silent: some are still starting, the
         // others rejected the call for lack of permission.
         let mut starting_or_refused =
             nodes_answering_peers(&self.certificates.peer_client, &local_nodes, &statuses).await;
-        starting_or_refused.retain(|it| self.history.may_be_starting(it, self.clock.steady_now()));
+        starting_or_refused
+            .retain(|name| self.history.may_be_starting(name, self.clock.steady_now()));
         starting_or_refused.extend(refused.keys().cloned());
+
+        // A member of another cluster may answer at these addresses. It is not asked for the member
+        // list.
+        let expected = file.record.founding.as_ref().map(Founding::cluster_id);
+        let is_in_cluster =
+            |status: &Status| expected.is_none_or(|cluster| status.cluster == cluster);
+        let knows_leader = |status: &Status| is_in_cluster(status) && status.leader.is_some();
         let endpoints_with_leader: Vec<_> = endpoints
             .iter()
-            .filter(|(n, _)| {
-                statuses.get(*n).is_some_and(|s| is_in_cluster(s) && s.leader.is_some())
-            })
+            .filter(|(name, _)| statuses.get(*name).is_some_and(knows_leader))
             .map(|(_, url)| url.clone())
             .collect();
         let members = membership::read_member_list(
@@ -175,52 +178,69 @@ impl LocalNodes {
         let now = self.clock.steady_now();
         self.last_statuses = statuses
             .iter()
-            .map(|(n, s)| (n.clone(), LastStatus { status: s.clone(), at: now }))
+            .map(|(name, status)| (name.clone(), LastStatus { status: status.clone(), at: now }))
             .collect();
-        let tls: Vec<_> = local_nodes.iter().filter_map(|it| it.1.tls().cloned()).collect();
-        let mut nodes: BTreeMap<_, _> = local_nodes
-            .into_iter()
-            .map(|(name, local_node)| {
-                let health = self.history.assess_health(
-                    &name,
-                    &local_node.reading.process,
-                    statuses.get(&name),
-                    &statuses,
-                    now,
-                );
-                if starting_or_refused.contains(&name) {
-                    self.history.restart_unhealthy_time(&name, now);
-                }
-                let seen = self.observed_node(
-                    wanted,
-                    &name,
-                    local_node,
-                    health,
-                    members.known().is_some(),
-                    now,
-                );
-                (name, seen)
-            })
-            .collect();
-        let (peer_client, client) =
-            (self.certificates.peer_client.clone(), self.status_client.clone());
-        for (name, node) in &mut nodes {
-            if let Some((status, url)) = statuses.get(name).zip(node.peer_url.as_ref()) {
-                node.engine_refusal =
-                    Box::pin(self.find_engine_refusal(name, status, url, &peer_client, &client))
-                        .await;
-                if let Some(vote) = Box::pin(self.find_unreported_vote(name, status)).await {
-                    node.etcd.vote = vote;
-                }
+
+        let tls: Vec<_> = local_nodes.values().filter_map(|node| node.tls().cloned()).collect();
+        let has_quorum = members.known().is_some();
+        let mut nodes = BTreeMap::new();
+        for (name, local_node) in local_nodes {
+            let status = statuses.get(&name);
+            let health =
+                self.history.assess_health(&name, local_node.process(), status, &statuses, now);
+            if starting_or_refused.contains(&name) {
+                self.history.restart_unhealthy_time(&name, now);
             }
+            let seen = self.observed_node(wanted, &name, local_node, health, has_quorum, now);
+            nodes.insert(name, seen);
         }
-        let volume = |it: &NodeName| Some((it.clone(), self.home.node_home(it).data_volume()?));
+        self.add_engine_findings(&mut nodes, &statuses).await;
+
+        let volume =
+            |name: &NodeName| Some((name.clone(), self.home.node_home(name).data_volume()?));
         let volumes = nodes.keys().filter_map(volume).collect();
-        let (record, statuses, tls) = (file.record, &statuses, tls.iter().collect());
+        let record = file.record;
+        let statuses = &statuses;
+        let tls = tls.iter().collect();
         Ok(self.history.conclude(
             wanted,
             Readings { now, record, members, nodes, statuses, volumes, tls, rollout },
         ))
+    }
+
+    /// Reads the files of these nodes.
+    fn read_local_nodes(&self, names: BTreeSet<NodeName>) -> BTreeMap<NodeName, LocalNode> {
+        let read = |name: NodeName| {
+            let mut local_node = read_node(&self.home.node_home(&name));
+            if self.is_unstoppable(&name) && local_node.reading.process != Process::Stopped {
+                let why = "it was killed and its process has not ended: its disk may hang";
+                local_node.reading.process = Process::Unknown(why.to_owned());
+            }
+            (name, local_node)
+        };
+        names.into_iter().map(read).collect()
+    }
+
+    /// Adds to each node whose member answers why the installed etcd would refuse to start there,
+    /// and the vote that the node does not report.
+    async fn add_engine_findings(
+        &mut self,
+        nodes: &mut BTreeMap<NodeName, ObservedNode>,
+        statuses: &BTreeMap<NodeName, Status>,
+    ) {
+        let peer_client = self.certificates.peer_client.clone();
+        let client = self.status_client.clone();
+
+        for (name, node) in nodes {
+            let Some((status, url)) = statuses.get(name).zip(node.peer_url.as_ref()) else {
+                continue;
+            };
+            node.engine_refusal =
+                Box::pin(self.find_engine_refusal(name, status, url, &peer_client, &client)).await;
+            if let Some(vote) = Box::pin(self.find_unreported_vote(name, status)).await {
+                node.etcd.vote = vote;
+            }
+        }
     }
 
     /// A node whose files cannot be read may run, and without its answer the quorum would seem lost.
@@ -262,14 +282,17 @@ impl LocalNodes {
                 () = await_unready(&self.certificates.peer_client, peer_url) => None,
             }
         });
+
         let mut answers = StatusAnswers::default();
         for (name, answer) in join_all(calls).await.into_iter().flatten() {
             match answer {
-                Ok(status) => drop(answers.statuses.insert(name, status)),
+                Ok(status) => {
+                    answers.statuses.insert(name, status);
+                }
                 // Only a refusal for lack of permission is kept. For any other error, the member
                 // counts as silent, and its own log has the reason.
-                Err(e) => {
-                    if let Some(why) = authorization_refusal(&e) {
+                Err(error) => {
+                    if let Some(why) = authorization_refusal(&error) {
                         answers.refused.insert(name, why);
                     }
                 }
@@ -288,22 +311,26 @@ impl LocalNodes {
         quorum_answers: bool,
         now: Timestamp,
     ) -> ObservedNode {
-        let (process, read_mib) = (local_node.process(), local_node.read_mib());
+        let process = local_node.process();
+        let read_mib = local_node.read_mib();
         let since = self.history.record_node(name, process, read_mib, health, quorum_answers, now);
         let exit = local_node.exit(self.unreported_exits.get(name));
         let wanted = &wanted.with_fallback(self.rollout.fallback.as_ref());
+
         ObservedNode {
             process_since: since.process,
             stamp: local_node.stamp.clone(),
             promised: local_node.promised,
-            exit: exit.map(|it| self.history.with_steady_time(name, it, self.clock.now(), now)),
+            exit: exit.map(|exit| self.history.with_steady_time(name, exit, self.clock.now(), now)),
             data_gone: local_node.is_data_gone(),
             etcd: local_node.etcd_findings().unwrap_or_default(),
             peer_url: local_node.peer_url().map(str::to_owned),
             outdated: is_outdated(wanted, name, &self.home.node_home(name), &local_node)
                 || self.has_other_etcd(name)
-                || local_node.etcd_findings().is_some_and(|it| it.needs_restart(wanted))
-                || local_node.tls().is_some_and(|it| it.needs_restart(&self.certificates.cas)),
+                || local_node
+                    .etcd_findings()
+                    .is_some_and(|findings| findings.needs_restart(wanted))
+                || local_node.tls().is_some_and(|tls| tls.needs_restart(&self.certificates.cas)),
             on_trial: local_node.on_trial,
             engine_refusal: None,
             awaits_machine: false,
@@ -321,7 +348,7 @@ impl LocalNodes {
 async fn await_unready(client: &PeerClient, peer_url: Option<&str>) {
     tokio::time::sleep(PROMPT_STATUS).await;
     if let Some(url) = peer_url
-        && Box::pin(client.is_ready(url, TimeLimit::Answer)).await.is_ok_and(|it| !it)
+        && Box::pin(client.is_ready(url, TimeLimit::Answer)).await.is_ok_and(|is_ready| !is_ready)
     {
         return;
     }
@@ -342,6 +369,7 @@ async fn nodes_answering_peers(
         matches!(local_node.reading.process, Process::Running { .. })
             && !statuses.contains_key(*name)
     });
+
     let calls = without_status.filter_map(|(name, local_node)| {
         let url = local_node.peer_url()?;
         Some(async move {
@@ -377,6 +405,7 @@ pub(crate) fn read_node(home: &NodeHome) -> LocalNode {
             None
         }
     };
+
     let promised = first_start::promised_founding(home).ok().flatten();
     let on_trial = change_trial::is_on_trial(home, &disk);
     LocalNode { reading, disk, config, stamp: stamped_owner(home), promised, on_trial }
@@ -392,7 +421,7 @@ fn disk_of_running_node(home: &NodeHome, state: Option<&NodeState>) -> Disk {
             founding: stamp.founding,
         }),
         Ok(None) => Disk::Unknown(format!("{} runs without a stamp", home.dir().display())),
-        Err(e) => Disk::Unknown(format!("{e} ({:?})", state.map(|s| s.phase))),
+        Err(error) => Disk::Unknown(format!("{error} ({:?})", state.map(|state| state.phase))),
     }
 }
 
@@ -400,8 +429,11 @@ fn disk_of_running_node(home: &NodeHome, state: Option<&NodeState>) -> Disk {
 /// data was ever written after the stamp. Also `None` if the stamp cannot be read; the disk is then
 /// reported as unknown, so the planner does not take the node for new.
 fn stamped_owner(home: &NodeHome) -> Option<DataOwner> {
-    let stamp = home.read_stamp().ok().flatten().filter(|_| !home.has_only_stamp());
-    stamp.map(|s| s.data_owner())
+    let stamp = home.read_stamp().ok()??;
+    if home.has_only_stamp() {
+        return None;
+    }
+    Some(stamp.data_owner())
 }
 
 /// The later of the exit that the node wrote and the one that its parent process saw. If both are
@@ -430,14 +462,15 @@ fn is_outdated(wanted: &Wanted, name: &NodeName, home: &NodeHome, local_node: &L
     let Some(last) = &local_node.config else {
         return matches!(local_node.reading.process, Process::Running { .. });
     };
+
     let data = home.data_dir();
     let now = render::node_config(wanted, &[], name, &data.to_string_lossy());
-    let without_initial = |c: &NodeConfig| NodeConfig {
+    let without_initial = |config: &NodeConfig| NodeConfig {
         initial_cluster: Vec::new(),
         initial_cluster_state: render::InitialState::New,
         initial_cluster_token: String::new(),
         initial_advertise_peer_urls: Vec::new(),
-        ..c.clone()
+        ..config.clone()
     };
     without_initial(last) != without_initial(&now)
         || wanted.rollout.asks_for_restart(change_trial::last_restart_request(home).as_deref())

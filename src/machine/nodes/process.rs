@@ -50,37 +50,43 @@ pub(super) struct ProcessReading {
 pub(super) fn read_process(home: &NodeHome) -> ProcessReading {
     let locked = match home.is_locked() {
         Ok(locked) => locked,
-        Err(e) => return ProcessReading { process: unknown_process(&e), state: None },
+        Err(error) => return ProcessReading { process: unknown_process(&error), state: None },
     };
     let mut state = match home.read_state() {
         Ok(state) => state,
-        Err(e) => return ProcessReading { process: unknown_process(&e), state: None },
+        Err(error) => return ProcessReading { process: unknown_process(&error), state: None },
     };
+
     if !locked {
         return match find_service_process(home) {
             Ok(None) => ProcessReading { process: Process::Stopped, state },
             Ok(Some(_)) => {
                 ProcessReading { process: Process::Running { supervised: false }, state: None }
             }
-            Err(e) => ProcessReading { process: unknown_process(&e), state: None },
+            Err(error) => ProcessReading { process: unknown_process(&error), state: None },
         };
     }
-    let is_alive = |p: Option<&ProcessRef>| p.is_some_and(ProcessRef::is_alive);
-    if let Some(s) =
-        state.as_mut().filter(|s| !is_alive(Some(&s.wrapper)) && !is_alive(s.engine.as_ref()))
+
+    let is_engine_alive =
+        |state: &NodeState| state.engine.as_ref().is_some_and(ProcessRef::is_alive);
+    if let Some(state) = &mut state
+        && !state.wrapper.is_alive()
+        && !is_engine_alive(state)
     {
         // `quorate node` was killed after it had started etcd, and before it had recorded etcd's
         // process. That process is found because it holds the node's lock too.
-        s.engine = home.holders().into_iter().find(|h| h.is_engine).map(|h| h.process);
+        let engine = home.holders().into_iter().find(|holder| holder.is_engine);
+        state.engine = engine.map(|holder| holder.process);
     }
+
     let process = match &state {
-        Some(s) if is_alive(Some(&s.wrapper)) && s.phase == NodePhase::Running => {
+        Some(state) if state.wrapper.is_alive() && state.phase == NodePhase::Running => {
             // With the embedded engine there is no separate supervisor. A frozen node is noticed
             // because its member does not answer.
-            let is_embedded = s.engine == Some(s.wrapper);
-            Process::Running { supervised: is_embedded || !s.wrapper.is_frozen() }
+            let is_embedded = state.engine == Some(state.wrapper);
+            Process::Running { supervised: is_embedded || !state.wrapper.is_frozen() }
         }
-        Some(s) if is_alive(s.engine.as_ref()) => Process::Running { supervised: false },
+        Some(state) if is_engine_alive(state) => Process::Running { supervised: false },
         // The lock is held, but the recorded processes do not explain by whom. Either
         // `quorate node` is still preparing or is about to exit, or a new `quorate node` holds the
         // lock and has not written its state yet.
@@ -92,7 +98,7 @@ pub(super) fn read_process(home: &NodeHome) -> ProcessReading {
 /// The etcd of an adopted or released node, if it runs without `quorate node`.
 fn find_service_process(home: &NodeHome) -> Result<Option<ProcessRef>, HomeError> {
     let can_run_by_itself = home.read_service()?.is_some() && !home.is_locked()?;
-    Ok(can_run_by_itself.then(|| home.etcd_using_data()).flatten())
+    Ok(if can_run_by_itself { home.etcd_using_data() } else { None })
 }
 
 fn unknown_process(error: &dyn std::error::Error) -> Process {
@@ -114,11 +120,13 @@ pub(super) fn spawn_node(
     user: Option<User>,
 ) -> Result<Child, LocalError> {
     let errors = log.try_clone().map_err(io_error("open", &home.log_path()))?;
+
     let mut command = own_command_as(user)?;
     command.arg("node").arg("--node-home").arg(home.dir());
     if let Engine::Upstream(path) = engine {
         command.arg("--exec").arg(path);
     }
+
     let flags = [
         ("--founding-id", ids.founding.map(|id| id.to_string())),
         ("--expect-member", ids.member.map(|id| id.to_string())),
@@ -132,6 +140,7 @@ pub(super) fn spawn_node(
     if let Some(file) = restore_file {
         command.arg("--restore-from").arg(file);
     }
+
     command
         .envs(environment)
         .current_dir(home.dir())
@@ -153,6 +162,7 @@ pub(super) async fn wait_for_new_state(home: &NodeHome, before: Option<&NodeStat
             sleep(Duration::from_millis(5)).await;
         }
     };
+
     // If the node writes nothing in time, the next observation shows its state.
     let _ = timeout(Duration::from_secs(3), reported).await;
 }
@@ -170,8 +180,11 @@ pub(super) async fn stop_node_processes(home: &NodeHome, by_force: bool) -> Resu
     if let Ok(Some(etcd)) = find_service_process(home) {
         return stop_service_process(home, etcd, by_force).await;
     }
-    let wrapper = state.map(|s| s.wrapper).filter(|w| by_force || w.is_alive());
-    if let Some(wrapper) = wrapper.filter(|w| by_force || w.is_frozen()) {
+
+    let wrapper = state.map(|state| state.wrapper).filter(|wrapper| by_force || wrapper.is_alive());
+    if let Some(wrapper) = wrapper
+        && (by_force || wrapper.is_frozen())
+    {
         send_signal(home, Signal::KILL, &[wrapper]);
     }
     match wrapper {
@@ -180,9 +193,11 @@ pub(super) async fn stop_node_processes(home: &NodeHome, by_force: bool) -> Resu
         Some(wrapper) if !wrapper.is_frozen() => send_signal(home, Signal::TERM, &[wrapper]),
         _ => send_signal(home, Signal::TERM, &processes_of(home, wrapper)),
     }
+
     if !by_force && wait_until_unlocked(home, STOP_GRACE_PERIOD).await {
         return Ok(());
     }
+
     send_signal(home, Signal::KILL, &processes_of(home, wrapper));
     if wait_until_unlocked(home, KILL_TIMEOUT).await {
         return Ok(());
@@ -211,11 +226,11 @@ async fn stop_service_process(
 /// been started since. If it names no running process, the processes that hold the node's lock are
 /// returned, because one that was just started may not be in the file yet.
 fn processes_of(home: &NodeHome, wrapper: Option<ProcessRef>) -> Vec<ProcessRef> {
-    let engine = read_process(home).state.and_then(|s| s.engine);
+    let engine = read_process(home).state.and_then(|state| state.engine);
     let recorded: Vec<_> =
         [wrapper, engine].into_iter().flatten().filter(ProcessRef::is_alive).collect();
     if recorded.is_empty() {
-        home.holders().into_iter().map(|h| h.process).collect()
+        home.holders().into_iter().map(|holder| holder.process).collect()
     } else {
         recorded
     }
@@ -225,9 +240,10 @@ fn send_signal(home: &NodeHome, signal: Signal, processes: &[ProcessRef]) {
     // The member's user writes `state.json`, and could name any process there for root to end.
     let user = home.member_user();
     let is_of_node = |process: &&ProcessRef| {
-        user.is_none_or(|it| process.user_id() == Some(it.id))
-            || home.holders().iter().any(|it| it.process == **process)
+        user.is_none_or(|user| process.user_id() == Some(user.id))
+            || home.holders().iter().any(|holder| holder.process == **process)
     };
+
     for process in processes.iter().filter(is_of_node) {
         // A process that has ended meanwhile needs no signal.
         if let Err(error) = process.signal(signal) {
@@ -278,10 +294,11 @@ impl Engine {
     ///
     /// [`LocalError::NoEngine`], which says what to install.
     pub fn find(given: Option<&Path>) -> Result<Engine, LocalError> {
-        let is_file = |p: &Path| p.metadata().is_ok_and(|m| m.is_file());
+        let is_file = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.is_file());
         let Some(name) = given.filter(|name| *name != Path::new(Engine::EMBEDDED_NAME)) else {
             return Ok(Engine::Embedded);
         };
+
         if name.components().count() > 1 {
             // Nodes run in their own directories, so a relative path would not be found there.
             let path = std::path::absolute(name).map_err(io_error("find", name))?;
@@ -291,10 +308,11 @@ impl Engine {
                 Err(LocalError::NoEngine(path))
             };
         }
+
         let path = quorate_io::programs::search_path().unwrap_or_default();
         std::env::split_paths(&path)
             .map(|dir| dir.join(name))
-            .find(|p| is_file(p))
+            .find(|candidate| is_file(candidate))
             .map(Engine::Upstream)
             .ok_or_else(|| LocalError::NoEngine(name.to_owned()))
     }

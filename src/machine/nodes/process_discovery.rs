@@ -36,14 +36,14 @@ pub struct DiscoveredProcess {
 /// The processes of all nodes on this machine, as far as this user may see them.
 pub fn discover_processes() -> Vec<DiscoveredProcess> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     pids.filter_map(discover_process).collect()
 }
 
 /// The processes of the nodes of one cluster. `home` is the cluster's home directory.
 pub fn discover_processes_in(home: &Path) -> Vec<DiscoveredProcess> {
     let home = real_path(home);
-    discover_processes().into_iter().filter(|it| it.home == home).collect()
+    discover_processes().into_iter().filter(|process| process.home == home).collect()
 }
 
 /// The process with this pid, if it belongs to a node and this user may see that.
@@ -54,10 +54,12 @@ fn discover_process(pid: u32) -> Option<DiscoveredProcess> {
         [_, b"node", b"--node-home", home, ..] => Some(path_from_bytes(home)),
         _ => None,
     };
-    let is_engine = |it: &&[u8]| it.starts_with(b"--data-dir=") && it.ends_with(b"/data");
+    let is_engine =
+        |argument: &&[u8]| argument.starts_with(b"--data-dir=") && argument.ends_with(b"/data");
     if home_argument.is_none() && !arguments.iter().any(is_engine) {
         return None;
     }
+
     let process = ProcessRef::of(pid).ok().filter(ProcessRef::is_alive)?;
     let mount_namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/mnt"));
     let (dir, is_home_deleted) = match mount_namespace(&pid.to_string()) {
@@ -72,6 +74,7 @@ fn discover_process(pid: u32) -> Option<DiscoveredProcess> {
         // For a process of another user, only the arguments can be read.
         Err(_) => home_argument.clone().map(|dir| (dir.clone(), !dir.exists()))?,
     };
+
     let node = NodeName(dir.file_name()?.to_str()?.to_owned());
     let home = dir.parent()?.to_owned();
     Some(DiscoveredProcess {
@@ -87,7 +90,7 @@ fn discover_process(pid: u32) -> Option<DiscoveredProcess> {
 /// deleted.
 fn home_of_open_lock(pid: u32) -> Option<(PathBuf, bool)> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
-    descriptors.filter_map(|it| fs::read_link(it.path()).ok()).find_map(|path| {
+    descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok()).find_map(|path| {
         let is_deleted = match path.file_name()?.to_str()? {
             "lock" => false,
             "lock (deleted)" => true,
@@ -109,22 +112,25 @@ pub(super) async fn stop_discovered_processes(
     node: &NodeName,
     by_force: bool,
 ) -> Result<(), LocalError> {
-    let of_node = || discover_processes_in(home).into_iter().filter(|it| it.node == *node);
+    let of_node =
+        || discover_processes_in(home).into_iter().filter(|process| process.node == *node);
     let remaining: Vec<_> = of_node().collect();
     if remaining.is_empty() {
         return Ok(());
     }
+
     if !by_force {
         // `quorate node` passes the signal on to its engine, which must not get it twice.
-        let has_wrapper = remaining.iter().any(|it| it.is_wrapper);
-        let signalled = remaining.iter().filter(|it| it.is_wrapper == has_wrapper);
-        send_signal(signalled.map(|it| it.process), Signal::TERM);
+        let has_wrapper = remaining.iter().any(|process| process.is_wrapper);
+        let signalled = remaining.iter().filter(|process| process.is_wrapper == has_wrapper);
+        send_signal(signalled.map(|discovered| discovered.process), Signal::TERM);
         if wait_until_ended(&remaining, STOP_GRACE_PERIOD).await {
             return Ok(());
         }
     }
+
     let remaining: Vec<_> = of_node().collect();
-    send_signal(remaining.iter().map(|it| it.process), Signal::KILL);
+    send_signal(remaining.iter().map(|discovered| discovered.process), Signal::KILL);
     if wait_until_ended(&remaining, KILL_TIMEOUT).await {
         return Ok(());
     }
@@ -141,17 +147,19 @@ fn send_signal(processes: impl Iterator<Item = ProcessRef>, signal: Signal) {
 
 /// Waits for all these processes to end. False if one still runs after the time limit.
 async fn wait_until_ended(processes: &[DiscoveredProcess], limit: Duration) -> bool {
-    wait_until(limit, || processes.iter().all(|it| !it.process.is_alive())).await
+    wait_until(limit, || processes.iter().all(|discovered| !discovered.process.is_alive())).await
 }
 
 /// The nodes and the pids of their processes as text, such as
 /// `etcd1 (pid 12), etcd2 (pid 13 and 14)`.
 pub fn describe_processes(running: &[DiscoveredProcess]) -> String {
-    let names: BTreeSet<_> = running.iter().map(|it| &it.node).collect();
+    let names: BTreeSet<_> = running.iter().map(|process| &process.node).collect();
     let pids = |name: &NodeName| {
-        let own = running.iter().filter(|it| it.node == *name);
-        own.map(|it| it.process.pid.to_string()).collect::<Vec<_>>().join(" and ")
+        let own = running.iter().filter(|process| process.node == *name);
+        own.map(|discovered| discovered.process.pid.to_string()).collect::<Vec<_>>().join(" and ")
     };
-    let descriptions: Vec<_> = names.iter().map(|it| format!("{it} (pid {})", pids(it))).collect();
+
+    let descriptions: Vec<_> =
+        names.iter().map(|name| format!("{name} (pid {})", pids(name))).collect();
     descriptions.join(", ")
 }

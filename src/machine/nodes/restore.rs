@@ -102,11 +102,15 @@ impl Remains {
         let lost = LostCluster {
             id: self.cluster,
             nodes: &self.nodes,
-            timeline: self.backup.as_ref().and_then(|it| it.timeline),
-            backup_index: self.backup.as_ref().and_then(|it| it.log_index),
+            timeline: self.backup.as_ref().and_then(|backup| backup.timeline),
+            backup_index: self.backup.as_ref().and_then(|backup| backup.log_index),
             earlier_recoveries: self.earlier_recoveries,
         };
-        self.refusal.clone().map_or_else(|| choice.check(spec, lost), Err)
+
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
+        }
+        choice.check(spec, lost)
     }
 }
 
@@ -126,9 +130,11 @@ impl LocalNodes {
     }
 
     async fn remains_of(&self, wanted: &Wanted, seen: &Observed) -> Result<Remains, LocalError> {
-        let founded = seen.record.founding.as_ref().and_then(|it| it.cluster);
-        let earlier_recoveries = self.read_record_file(wanted)?.recovery.map_or(0, |it| it.number);
+        let founded = seen.record.founding.as_ref().and_then(|founding| founding.cluster);
+        let earlier_recoveries =
+            self.read_record_file(wanted)?.recovery.map_or(0, |recovery| recovery.number);
         let cluster = founded.ok_or_else(|| self.unfounded_error(earlier_recoveries))?;
+
         let mut nodes = Vec::new();
         for (name, node) in &seen.nodes {
             let home = self.home.node_home(name);
@@ -140,6 +146,7 @@ impl LocalNodes {
                     .with_exit_of(node)
             });
         }
+
         Ok(Remains {
             cluster,
             refusal: find_refusal(seen, &next_step(wanted, seen), &nodes),
@@ -154,6 +161,7 @@ impl LocalNodes {
         let Some(earlier) = recoveries.checked_sub(1) else {
             return LocalError::Restore(text.to_owned());
         };
+
         let path = shell_word(&self.snapshot_path().to_string_lossy());
         let bump = revision_bump(earlier.into());
         LocalError::Restore(format!(
@@ -173,11 +181,12 @@ impl LocalNodes {
         seen: &Observed,
         report: &mut dyn FnMut(&str),
     ) -> Result<bool, LocalError> {
-        let founding = self.read_record_file(wanted)?.record.founding.map(|it| it.id);
-        let request = LocalRecoveryRequest::read(&self.home);
-        let request =
-            request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none());
-        let Some(request) = request else { return Ok(false) };
+        let founding = self.read_record_file(wanted)?.record.founding.map(|founding| founding.id);
+        let Some(request) = LocalRecoveryRequest::read(&self.home) else { return Ok(false) };
+        if Some(request.choice.founding) != founding || request.refusal.is_some() {
+            return Ok(false);
+        }
+
         if let Err(error) = self.recover(spec, wanted, seen, &request, report).await {
             let why = error.to_string();
             report(&format!("no recovery: {why}"));
@@ -197,15 +206,21 @@ impl LocalNodes {
         report: &mut dyn FnMut(&str),
     ) -> Result<bool, LocalError> {
         self.set_former_data_aside(wanted).await?;
+
         let file = self.read_record_file(wanted)?;
-        if file.record.founding.is_some_and(|it| it.cluster.is_some()) {
+        if file.record.founding.is_some_and(|founding| founding.cluster.is_some()) {
             self.exported = None;
-            return self.delete_snapshot().map(|()| false);
+            self.delete_snapshot()?;
+            return Ok(false);
         }
-        let Some(restore) = spec.restore.as_ref().filter(|_| file.recovery.is_none()) else {
-            return Ok(file.recovery.is_some());
-        };
-        self.export_backup(spec, restore, report).await.map(|()| true)
+
+        if file.recovery.is_some() {
+            return Ok(true);
+        }
+
+        let Some(restore) = &spec.restore else { return Ok(false) };
+        self.export_backup(spec, restore, report).await?;
+        Ok(true)
     }
 
     /// Makes the snapshot for `spec.restore`, unless that is done or a node has data.
@@ -217,22 +232,25 @@ impl LocalNodes {
     ) -> Result<(), LocalError> {
         let is_empty = |node: &NodeName| self.home.node_home(node).disk() == Disk::Empty;
         let is_done = self.exported.as_ref().is_some_and(|export| export.spec == *restore);
-        if !is_done && self.home.nodes()?.iter().all(is_empty) {
-            report("reading the backup of spec.restore");
-            let origin = SnapshotOrigin::Backup(Box::new(restore.clone()));
-            self.make_snapshot(spec, &origin, Naming::Hosts, report).await?;
-
-            let unknown = || LocalError::Restore("the export has not said what it has".to_owned());
-            let status =
-                read_json(&self.home.scratch_dir().join(STATUS_FILE))?.ok_or_else(unknown)?;
-            self.exported = Some(Export { spec: restore.clone(), status });
+        if is_done || !self.home.nodes()?.iter().all(is_empty) {
+            return Ok(());
         }
+
+        report("reading the backup of spec.restore");
+        let origin = SnapshotOrigin::Backup(Box::new(restore.clone()));
+        self.make_snapshot(spec, &origin, Naming::Hosts, report).await?;
+
+        let unknown = || LocalError::Restore("the export has not said what it has".to_owned());
+        let status = read_json(&self.home.scratch_dir().join(STATUS_FILE))?.ok_or_else(unknown)?;
+        self.exported = Some(Export { spec: restore.clone(), status });
         Ok(())
     }
 
     /// Adds to a new founding what its snapshot has, if it is one for `spec.restore`.
     pub(crate) fn with_restore_status(&self, mut founding: Founding) -> Founding {
-        if let Some(export) = self.exported.as_ref().filter(|_| founding.is_restore()) {
+        if let Some(export) = &self.exported
+            && founding.is_restore()
+        {
             founding.set_restore(export.status.clone());
         }
         founding
@@ -260,6 +278,7 @@ impl LocalNodes {
             Engine::Embedded => None,
             Engine::Upstream(path) => Some(path.to_string_lossy()),
         };
+
         let line = match origin {
             SnapshotOrigin::Backup(restore) if naming == Naming::Recover => {
                 // The recovered cluster keeps the quota of the lost one.
@@ -280,34 +299,38 @@ impl LocalNodes {
                 SNAPSHOT_FILE,
             ),
         };
+
         let mut command = self.home.child_command(&line.packed_if(etcd.is_none()), naming)?;
         command.env(RESTORE_STATUS_VARIABLE, self.home.scratch_dir().join(STATUS_FILE));
         let output = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().await;
         let output = output.map_err(io_error("make a snapshot in", self.home.dir()))?;
-        let [result, errors] =
-            [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        let result = String::from_utf8_lossy(&output.stdout);
+        let errors = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             let unknown = || format!("no snapshot could be made ({})", output.status);
             return Err(LocalError::Restore(error_in_output(&errors).unwrap_or_else(unknown)));
         }
+
         self.share_snapshot()?;
         if spec.root_password_file().is_none()
-            && !spec.tls_goal().is_some_and(|it| it.client_certificates)
+            && !spec.tls_goal().is_some_and(|goal| goal.client_certificates)
         {
             let path = self.snapshot_path();
-            let mut homes = self.home.nodes()?.into_iter().map(|it| self.home.node_home(&it));
-            let home = homes.find(|it| it.member_user().is_some());
+            let mut homes = self.home.nodes()?.into_iter().map(|node| self.home.node_home(&node));
+            let home = homes.find(|home| home.member_user().is_some());
             let checked = tokio::task::spawn_blocking(move || match home {
-                Some(home) => check_snapshot(&home, &path).map_err(|it| it.to_string()),
-                None => check_without_certificates(&path).map_err(|it| it.to_string()),
+                Some(home) => check_snapshot(&home, &path).map_err(|error| error.to_string()),
+                None => check_without_certificates(&path).map_err(|error| error.to_string()),
             });
-            let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;
-            checked.map_err(|it| LocalError::Restore(format!("the snapshot is unusable: {it}")))?;
+            let checked = checked.await.map_err(|error| LocalError::Restore(error.to_string()))?;
+            checked
+                .map_err(|why| LocalError::Restore(format!("the snapshot is unusable: {why}")))?;
         }
+
         if matches!(origin, SnapshotOrigin::Data { salvage: true, .. }) {
             write_text(self.home.dir(), SALVAGE_REPORT_FILE, &result)?;
         }
-        let warnings = errors.lines().filter(|it| it.starts_with(WARNING_PREFIX));
+        let warnings = errors.lines().filter(|line| line.starts_with(WARNING_PREFIX));
         result.lines().take(1).chain(warnings).for_each(report);
         Ok(())
     }
@@ -322,8 +345,9 @@ impl LocalNodes {
     ) -> Result<(), LocalError> {
         let remains = self.remains_of(wanted, seen).await?;
         let origin = remains.check(spec, choice).map_err(LocalError::Restore)?;
+
         // The new cluster is founded only once the data of every node is set aside.
-        for (name, node) in seen.nodes.iter().filter(|(_, it)| !it.data_gone) {
+        for (name, node) in seen.nodes.iter().filter(|(_, node)| !node.data_gone) {
             if let Disk::Unknown(why) = &node.disk {
                 return Err(LocalError::Restore(format!(
                     "the data of {name} cannot be set aside ({why}); repair {}, or move it out of \
@@ -332,11 +356,13 @@ impl LocalNodes {
                 )));
             }
         }
+
         report("making a snapshot for `quorate recover`");
         if let RecoverySource::Node(node) = &choice.source {
             self.stop_node(node).await?;
         }
         self.make_snapshot(spec, &origin, Naming::Recover, report).await?;
+
         // That can take minutes, in which the quorum may have come back.
         if self.read_observation(wanted).await?.members.known().is_some() {
             return Err(LocalError::Restore("a quorum answers again".to_owned()));
@@ -344,6 +370,7 @@ impl LocalNodes {
         if !process.is_alive() {
             return Err(LocalError::Restore("`quorate recover` was interrupted".to_owned()));
         }
+
         abort_if_requested("recover", "before");
         let mut file = self.read_record_file(wanted)?;
         let number = remains.earlier_recoveries + 1;
@@ -357,6 +384,7 @@ impl LocalNodes {
         });
         file.record = ClusterRecord::default();
         self.home.write_record(&file)?;
+
         abort_if_requested("recover", "decided");
         report(&format!(
             "cluster {} is ended; `quorate aside list` shows its data",
@@ -368,13 +396,17 @@ impl LocalNodes {
     /// Stops the members of a cluster that a recovery has ended, and sets their data aside.
     async fn set_former_data_aside(&mut self, wanted: &Wanted) -> Result<(), LocalError> {
         let mut file = self.read_record_file(wanted)?;
-        let Some(recovery) = file.recovery.as_mut().filter(|it| it.ended_cluster.is_some()) else {
+        let Some(recovery) =
+            file.recovery.as_mut().filter(|recovery| recovery.ended_cluster.is_some())
+        else {
             return Ok(());
         };
+
         let nodes = self.home.nodes()?;
         for node in &nodes {
             self.stop_node(node).await?;
         }
+
         for node in &nodes {
             let home = self.home.node_home(node);
             let lock = home.try_lock()?;
@@ -385,6 +417,7 @@ impl LocalNodes {
             home.remove_node_files(&lock)?;
             abort_if_requested("recover", "after");
         }
+
         self.unreported_exits = super::UnreportedExits::default();
         self.recent_starts.clear();
         recovery.ended_cluster = None;

@@ -39,8 +39,11 @@ impl LocalNodes {
 
     /// The engine with which nodes are started now.
     pub(crate) fn engine_in_force(&self) -> Engine {
-        let former = self.rollout.fallback.as_ref().map(|_| self.former_etcd());
-        former.filter(|it| it.exists()).map_or_else(|| self.engine.clone(), Engine::Upstream)
+        let former = self.former_etcd();
+        if self.rollout.fallback.is_some() && former.exists() {
+            return Engine::Upstream(former);
+        }
+        self.engine.clone()
     }
 
     /// The installed engine; `None` while its file cannot be read.
@@ -48,13 +51,16 @@ impl LocalNodes {
         let Engine::Upstream(path) = &self.engine else {
             return Some(Program { id: Engine::EMBEDDED_NAME.to_owned(), ..Program::default() });
         };
+
         let files = present_programs(&self.engine)?;
-        if self.rollout.checksum.as_ref().is_none_or(|it| it.0 != files) {
+        if self.rollout.checksum.as_ref().is_none_or(|(summed, _)| *summed != files) {
             let mut sum = crc32c::Crc32cWriter::new(io::sink());
             io::copy(&mut File::open(path).ok()?, &mut sum).ok()?;
             self.rollout.checksum = Some((files, sum.crc32c()));
         }
-        let id = format!("etcd-{:08x}", self.rollout.checksum.as_ref()?.1);
+
+        let (_, checksum) = self.rollout.checksum.as_ref()?;
+        let id = format!("etcd-{checksum:08x}");
         Some(Program { id, is_reversible: self.former_etcd().exists(), ..Program::default() })
     }
 
@@ -62,20 +68,22 @@ impl LocalNodes {
     /// they could seem to run a binary that was installed in between.
     pub(super) fn read_rollout(&mut self, wanted: &Wanted) -> RolloutReadings {
         let program = self.installed_engine();
-        let of_node = |it: &NodeName| Some((it.clone(), program.clone()?));
+        let of_node = |node: &NodeName| Some((node.clone(), program.clone()?));
+
         let record = self.home.read_status::<RolloutRecord>();
         let unreadable = record
             .as_ref()
             .err()
-            .map(|it| format!("{it}; repair or delete it, or no change can go on"));
+            .map(|error| format!("{error}; repair or delete it, or no change can go on"));
         if let Some(why) = &unreadable {
             self.warnings.entry(why.clone()).or_default();
         }
+
         let readings = RolloutReadings {
             record: record.ok().flatten().unwrap_or_default(),
             unreadable,
             programs: wanted.nodes.keys().filter_map(of_node).collect(),
-            target: Setup::new(wanted, program.map(|it| it.id)),
+            target: Setup::new(wanted, program.map(|program| program.id)),
             backup: self.home.read_status().unwrap_or_default(),
             ..RolloutReadings::default()
         };
@@ -93,13 +101,18 @@ impl LocalNodes {
         let record = &seen.rollout.record;
         self.rollout.fallback = seen.rollout.fallback(wanted).cloned();
         self.backup_times.full_requested_at = record.full_requested_at;
-        let Some(installed) = installed.filter(|_| self.home.check_lock().is_ok()) else { return };
+
+        let Some(installed) = installed else { return };
+        if self.home.check_lock().is_err() {
+            return;
+        }
+
         if record.proven.is_none() || !record.is_new(installed) {
             // If this fails, the next turn tries again.
             let _ = self.home.remove_file(FORMER_ETCD_FILE);
         } else if !self.former_etcd().exists()
             && self.rollout.failed_copy != present_programs(&self.engine)
-            && let Some(running) = wanted.nodes.keys().find_map(|it| self.replaced_etcd_of(it))
+            && let Some(running) = wanted.nodes.keys().find_map(|node| self.replaced_etcd_of(node))
             && let Err(error) = self.keep_former_etcd(running)
         {
             self.rollout.failed_copy = present_programs(&self.engine);
@@ -116,16 +129,23 @@ impl LocalNodes {
     /// the binary alone might not do the same.
     fn replaced_etcd_of(&self, node: &NodeName) -> Option<File> {
         let home = self.home.node_home(node);
-        let etcd = home.read_state().ok()??.engine.filter(|_| self.has_other_etcd(node))?;
-        let path = PathBuf::from(format!("/proc/{}/exe", etcd.pid));
-        let file = File::open(&path).ok()?;
-        // Root runs the copy too, so it must not be a program that the member's user has written.
-        let owner = file.metadata().ok()?.uid();
-        if home.member_user().is_some_and(|it| it.id == owner) {
+        let etcd = home.read_state().ok()??.engine?;
+        if !self.has_other_etcd(node) {
             return None;
         }
+
+        let path = PathBuf::from(format!("/proc/{}/exe", etcd.pid));
+        let file = File::open(&path).ok()?;
+
+        // Root runs the copy too, so it must not be a program that the member's user has written.
+        let owner = file.metadata().ok()?.uid();
+        if home.member_user().is_some_and(|user| user.id == owner) {
+            return None;
+        }
+
         let running = present_programs(&Engine::Upstream(path))?;
-        (etcd.is_alive() && last_programs(&home)?.last() == running.last()).then_some(file)
+        let is_last_started = etcd.is_alive() && last_programs(&home)?.last() == running.last();
+        is_last_started.then_some(file)
     }
 
     fn keep_former_etcd(&self, mut running: File) -> io::Result<()> {

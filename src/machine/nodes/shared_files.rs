@@ -64,26 +64,34 @@ impl LocalNodes {
 
     /// Lets the members' user read the snapshot that was just made.
     pub(super) fn share_snapshot(&self) -> Result<(), LocalError> {
-        let user = self.home.member_user();
-        Ok(user.map_or(Ok(()), |it| share(&self.snapshot_path(), it, READABLE_MODE))?)
+        if let Some(user) = self.home.member_user() {
+            share(&self.snapshot_path(), user, READABLE_MODE)?;
+        }
+        Ok(())
     }
 
     /// Brings what running members read up to date, and deletes credentials that none of them needs.
     pub(crate) fn refresh_shared_files(&self, wanted: &Wanted) -> Result<(), LocalError> {
-        self.member_user.map_or(Ok(()), |user| reclaim_from(&self.home, user))?;
+        if let Some(user) = self.member_user {
+            reclaim_from(&self.home, user)?;
+        }
+
         let copy = self.home.credentials_copy_dir();
         let delete_copy =
             || Ok(ignore_missing(fs::remove_dir_all(&copy)).map_err(io_error("delete", &copy))?);
         let Some(user) = self.home.member_user() else { return delete_copy() };
         share_dirs_and_certificates(&self.home, user)?;
+
         // The member can change its `config.env`, so that file must not say what root copies.
         let settings = wanted.with_fallback(self.rollout.fallback.as_ref()).options.settings();
         if let Some(source) = settings.get(CREDENTIALS_SETTING) {
             return copy_credentials(&self.home, Path::new(source), user);
         }
-        let may_read_copy = |node| {
-            let config = read_config(&self.home.node_home(node));
-            !config.is_ok_and(|it| it.is_none_or(|it| !it.extra.contains_key(CREDENTIALS_SETTING)))
+
+        let may_read_copy = |node| match read_config(&self.home.node_home(node)) {
+            Ok(Some(config)) => config.extra.contains_key(CREDENTIALS_SETTING),
+            Ok(None) => false,
+            Err(_) => true,
         };
         if copy.exists() && !self.home.nodes()?.iter().any(may_read_copy) {
             return delete_copy();
@@ -95,40 +103,50 @@ impl LocalNodes {
 /// Gives the home back to root if it belongs to the member's user, as after a `chown -R`. The owner
 /// of a home is trusted like root, and can read the CA's key.
 fn reclaim_from(home: &ClusterHome, user: User) -> Result<(), ClusterHomeError> {
-    let is_users = |dir: &Path| dir.metadata().is_ok_and(|it| it.uid() == user.id);
+    let is_users = |dir: &Path| dir.metadata().is_ok_and(|metadata| metadata.uid() == user.id);
     if user.is_root() || !is_users(home.dir()) {
         return Ok(());
     }
     let nodes = home.nodes()?;
     // The records of an adopted etcd would no longer be trusted, and its data could not be found.
-    if !nodes.iter().all(|it| matches!(home.node_home(it).read_service(), Ok(None))) {
+    if !nodes.iter().all(|node| matches!(home.node_home(node).read_service(), Ok(None))) {
         return Ok(());
     }
+
     let failed = || io_error("change the owner of", home.dir());
     for entry in fs::read_dir(home.dir()).map_err(failed())? {
         let entry = entry.map_err(failed())?;
-        if !nodes.iter().any(|it| entry.file_name() == it.0.as_str()) {
+        if !nodes.iter().any(|node| entry.file_name() == node.0.as_str()) {
             change_owner(&entry.path(), User::ROOT, &[]).map_err(failed())?;
         }
     }
+
     // A running member needs its group's rights before it loses the owner's. The home comes last,
     // so that an agent which is killed here begins again.
     share_dirs_and_certificates(home, user)?;
-    let homes = home.dir().parent().filter(|it| *it == Path::new(HOST_HOMES_DIR));
-    let mut dirs = homes.filter(|it| is_users(it)).into_iter().chain([home.dir()]);
-    dirs.try_for_each(|it| chown(it, Some(User::ROOT.id), None)).map_err(failed())
+    let homes = home.dir().parent().filter(|parent| *parent == Path::new(HOST_HOMES_DIR));
+    if let Some(homes) = homes
+        && is_users(homes)
+    {
+        chown(homes, Some(User::ROOT.id), None).map_err(failed())?;
+    }
+    chown(home.dir(), Some(User::ROOT.id), None).map_err(failed())
 }
 
 fn share_dirs_and_certificates(home: &ClusterHome, user: User) -> Result<(), ClusterHomeError> {
-    let homes = home.dir().parent().filter(|it| *it == Path::new(HOST_HOMES_DIR));
-    if let Some(dir) = homes.filter(|it| it.metadata().is_ok_and(|it| it.mode() & 0o001 == 0)) {
-        share(dir, user, PASSABLE_MODE)?;
+    let homes = home.dir().parent().filter(|parent| *parent == Path::new(HOST_HOMES_DIR));
+    if let Some(homes) = homes
+        && homes.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 == 0)
+    {
+        share(homes, user, PASSABLE_MODE)?;
     }
+
     share(home.dir(), user, PASSABLE_MODE)?;
     share(&home.dir().join("tls"), user, PASSABLE_MODE)?;
+
     let members = home.bundle_dir(&BundleName::Members);
     share(&members, user, EXECUTABLE_MODE)?;
-    Bundle::FILE_NAMES.iter().try_for_each(|it| share(&members.join(it), user, READABLE_MODE))
+    Bundle::FILE_NAMES.iter().try_for_each(|name| share(&members.join(name), user, READABLE_MODE))
 }
 
 /// Does for the files that exist what `hide_new_files` does for later ones.
@@ -150,18 +168,22 @@ fn copy_credentials(home: &ClusterHome, source: &Path, user: User) -> Result<(),
     let dir = home.credentials_copy_dir();
     create_dirs(&dir).map_err(io_error("create", &dir))?;
     share(&dir, user, EXECUTABLE_MODE)?;
+
     let mut has_any = false;
     for name in CREDENTIAL_FILES {
-        let (path, content) = (dir.join(name), read_file(&source.join(name))?);
+        let path = dir.join(name);
+        let content = read_file(&source.join(name))?;
         has_any |= content.is_some();
+
         let written = match content {
             content if content == fs::read(&path).ok() => Ok(()),
-            Some(content) => replace_file(&path, &content, |it| share_new_file(it, user)),
+            Some(content) => replace_file(&path, &content, |file| share_new_file(file, user)),
             None => fs::remove_file(&path),
         };
         written.map_err(io_error("write", &path))?;
         share(&path, user, READABLE_MODE)?;
     }
+
     if has_any {
         return Ok(());
     }
@@ -177,6 +199,7 @@ fn share(path: &Path, user: User, mode: u32) -> Result<(), ClusterHomeError> {
         if (metadata.gid(), metadata.mode() & 0o7777) == (user.group_id, mode) {
             return Ok(());
         }
+
         chown(path, None, Some(user.group_id))?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
         // After a release, no agent would repeat a change that a power loss has undone.
@@ -186,8 +209,10 @@ fn share(path: &Path, user: User, mode: u32) -> Result<(), ClusterHomeError> {
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 #[cfg(test)]
@@ -197,11 +222,14 @@ mod tests {
     #[test]
     fn the_copy_of_a_standbys_credentials_follows_their_directory_and_has_nothing_else() {
         let root = tempfile::tempdir().unwrap();
-        let (home, source) = (ClusterHome::new(root.path().join("home")), root.path());
+        let source = root.path();
+        let home = ClusterHome::new(source.join("home"));
         let own = source.metadata().unwrap();
         let copy = || copy_credentials(&home, source, User { id: own.uid(), group_id: own.gid() });
         let copied = |name| home.credentials_copy_dir().join(name);
-        assert!(copy().is_err_and(|it| quorate_cluster::with_causes(&it).contains("has none of")));
+        assert!(
+            copy().is_err_and(|error| quorate_cluster::with_causes(&error).contains("has none of"))
+        );
 
         for name in ["tls.key", "password", "ca.key"] {
             fs::write(source.join(name), "first").unwrap();

@@ -11,20 +11,24 @@ use crate::machine::nodes::process_discovery::discover_processes_in;
 /// their processes are killed. If a node cannot be stopped, the next ones are stopped all the same,
 /// and the returned error names every node that still runs.
 pub(crate) async fn stop_nodes(
-    executor: &LocalNodes,
+    local_nodes: &LocalNodes,
     nodes: &[NodeName],
     by_force: bool,
     report: &mut impl FnMut(&str),
 ) -> Result<(), RunError> {
     let mut failed = Vec::new();
     for node in nodes {
-        let stopped =
-            if by_force { executor.kill_node(node).await } else { executor.stop_node(node).await };
+        let stopped = if by_force {
+            local_nodes.kill_node(node).await
+        } else {
+            local_nodes.stop_node(node).await
+        };
         match stopped {
             Ok(()) => report(&format!("{node} has stopped")),
             Err(error) => failed.push(format!("{node}: {error}")),
         }
     }
+
     if failed.is_empty() {
         return Ok(());
     }
@@ -41,13 +45,15 @@ pub(crate) fn nodes_in_stop_order(
     observed: Option<&Observed>,
 ) -> Result<Vec<NodeName>, RunError> {
     let mut nodes = home.nodes()?;
-    nodes.extend(discover_processes_in(home.dir()).into_iter().map(|it| it.node));
-    nodes.retain(|it| !home.node_home(it).is_released());
+    nodes.extend(discover_processes_in(home.dir()).into_iter().map(|process| process.node));
+    nodes.retain(|node| !home.node_home(node).is_released());
     nodes.sort();
     nodes.dedup();
-    let leader = observed.and_then(|it| it.members.known()).and_then(|list| list.leader);
+
+    let leader =
+        observed.and_then(|observed| observed.members.known()).and_then(|list| list.leader);
     nodes.sort_by_key(|node| {
-        let member = observed.and_then(|it| it.nodes.get(node)).and_then(member_id_of);
+        let member = observed.and_then(|observed| observed.nodes.get(node)).and_then(member_id_of);
         leader.is_some() && member == leader
     });
     Ok(nodes)
@@ -62,6 +68,6 @@ pub(crate) fn member_id_of(node: &ObservedNode) -> Option<MemberId> {
         | (_, Disk::Holds(DataOwner { member, .. })) => Some(*member),
         (_, Disk::Damaged { stamp }) => Some(stamp.member),
         (_, Disk::Stale { log }) => Some(log.member),
-        _ => node.exit.as_ref().and_then(|e| e.member),
+        _ => node.exit.as_ref().and_then(|exit| exit.member),
     }
 }

@@ -29,31 +29,34 @@ impl LocalNodes {
         let goal = spec.tls_goal().unwrap_or_default();
         let recorded = self.home.read_status::<TlsStatus>()?;
         let founding = self.read_record_file(wanted)?.record.founding;
-        let is_new = founding.is_none_or(|it| it.cluster.is_none());
+        let is_new = founding.is_none_or(|founding| founding.cluster.is_none());
         if recorded.is_none() && !goal.uses_tls() || is_new && spec.is_paused() {
             return Ok(recorded);
         }
+
         let recorded = match recorded {
             Some(status) => status,
             None => TlsStatus { stage: self.stage_without_record(&goal)?, ..TlsStatus::default() },
         };
         let mut status = recorded.clone();
+
         let request = self.certificate_request(spec, wanted)?;
         // A record that cannot be read is reported with the users, and opens no gate.
         let auth = self.home.read_status::<AuthStatus>().ok().flatten();
         let gate = AuthGate::new(spec, auth.as_ref(), !is_new);
         // On the way back to plain text, the spec may no longer name the issuer.
-        self.certificates.outcome = (goal.uses_tls() || status.uses_tls() && self.has_own_ca())
-            .then(|| {
-                let renewed = self.renew_certificates(
-                    &self.home.read_issuer(spec)?,
-                    &request,
-                    spec.is_paused(),
-                    gate,
-                )?;
-                Ok(Renewal::of(&renewed, spec))
+        let needs_certificates = goal.uses_tls() || status.uses_tls() && self.has_own_ca();
+        self.certificates.outcome = if needs_certificates {
+            let renewed = self.home.read_issuer(spec).and_then(|issuer| {
+                self.renew_certificates(&issuer, &request, spec.is_paused(), gate)
+            });
+            Some(match renewed {
+                Ok(renewed) => Ok(Renewal::of(&renewed, spec)),
+                Err(CertificateError(why)) => Err(why),
             })
-            .map(|it| it.map_err(|CertificateError(why)| why));
+        } else {
+            None
+        };
 
         if is_new {
             if let Some(why) = self.certificates.error() {
@@ -62,9 +65,11 @@ impl LocalNodes {
             status.stage = founding_stage(&goal, &recorded.stage, spec.enables_auth());
             status.previous_stage = None;
         }
+
         let clients: BTreeSet<_> =
-            request.loaded.iter().flatten().flat_map(|it| &it.plain_text_clients).collect();
+            request.loaded.iter().flatten().flat_map(|loaded| &loaded.plain_text_clients).collect();
         status.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
+
         if status.stage != recorded.stage {
             self.home.write_status(Some(&status))?;
         }
@@ -77,7 +82,7 @@ impl LocalNodes {
     ///
     /// [`LocalError::Certificates`] if it cannot.
     pub fn check_issuer(&self, spec: &ClusterSpec, wanted: &Wanted) -> Result<(), LocalError> {
-        if spec.tls_goal().is_some_and(|it| it.uses_tls()) && !spec.tls_issuer().is_own() {
+        if spec.tls_goal().is_some_and(|goal| goal.uses_tls()) && !spec.tls_issuer().is_own() {
             let request = self.certificate_request(spec, wanted)?;
             let issuer = self.home.read_issuer(spec)?;
             managed::reconcile(&Bundles::default(), &issuer, &request, unix_time())?;
@@ -88,14 +93,14 @@ impl LocalNodes {
     /// The stage of a home without `tls.json`. If its nodes use TLS, somebody has deleted that file.
     fn stage_without_record(&self, goal: &TlsStage) -> Result<TlsStage, LocalError> {
         let uses_tls = self.home.nodes()?.iter().any(
-            |node| matches!(read_config(&self.home.node_home(node)), Ok(Some(it)) if it.uses_tls()),
+            |node| matches!(read_config(&self.home.node_home(node)), Ok(Some(config)) if config.uses_tls()),
         );
         Ok(if uses_tls { goal.clone() } else { TlsStage::default() })
     }
 
     pub(crate) fn has_own_ca(&self) -> bool {
         let bundles = self.home.read_bundles([BundleName::Ca, BundleName::Members].into());
-        bundles.is_ok_and(|it| it.trusts_own_ca())
+        bundles.is_ok_and(|bundles| bundles.trusts_own_ca())
     }
 
     /// The certificates for the nodes of `wanted` and of this home.
@@ -105,23 +110,26 @@ impl LocalNodes {
         wanted: &Wanted,
     ) -> Result<CertificateRequest, LocalError> {
         let mut request = request_for(spec, wanted.defaults);
-        let mut urls: Vec<_> = wanted.nodes.values().map(|it| it.peer_url.clone()).collect();
+        let mut urls: Vec<_> = wanted.nodes.values().map(|node| node.peer_url.clone()).collect();
+
         for node in self.home.nodes()? {
             let home = self.home.node_home(&node);
             // A node serves at its former address until it is moved or removed.
             let config = read_config(&home).ok().flatten();
-            urls.extend(config.into_iter().flat_map(|it| it.advertise_client_urls));
+            urls.extend(config.into_iter().flat_map(|config| config.advertise_client_urls));
+
             let reading = process::read_process(&home);
             match reading.process {
                 Process::Stopped => {}
                 Process::Unknown(_) => request.loaded.push(None),
                 Process::Preparing | Process::Running { .. } => {
-                    request.loaded.extend(reading.state.and_then(|it| it.tls).map(Some));
+                    request.loaded.extend(reading.state.and_then(|state| state.tls).map(Some));
                 }
             }
         }
-        let hosts = urls.iter().filter_map(|it| network::host_of(it));
-        request.member_hosts = hosts.map(|it| it.trim_matches(['[', ']']).to_owned()).collect();
+
+        let hosts = urls.iter().filter_map(|url| network::host_of(url));
+        request.member_hosts = hosts.map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
         Ok(request)
     }
 
@@ -139,12 +147,14 @@ impl LocalNodes {
         let is_paused = is_paused && !known.ca_fingerprints().is_empty();
         let mut next = renew(&known, issuer, request, is_paused)?;
         gate.withhold(&known, &mut next);
+
         // If no node has run here, nothing depends on a former CA, which may have been a mistake.
-        if next.bundles != stored && self.home.nodes().is_ok_and(|it| it.is_empty()) {
+        if next.bundles != stored && self.home.nodes().is_ok_and(|nodes| nodes.is_empty()) {
             next.bundles.0.retain(|name, _| *name == BundleName::Ca);
             next = managed::reconcile(&next.bundles, issuer, request, unix_time())?;
             gate.withhold(&known, &mut next);
         }
+
         self.home.write_bundles(&next.bundles, &stored)?;
         self.load_certificates();
         Ok(next)

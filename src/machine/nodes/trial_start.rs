@@ -50,6 +50,7 @@ pub async fn find_settings_refusal(
 ) -> Result<Option<String>, StartRefusal> {
     let engine = EtcdBinary::new(binary).await?;
     let Some(refusal) = try_start(&engine, config).await? else { return Ok(None) };
+
     // If etcd also refuses to start without the extra settings, the reason is this machine and not
     // the settings.
     let plain = NodeConfig { extra: BTreeMap::new(), ..config.clone() };
@@ -72,8 +73,14 @@ async fn try_start(
         initial_cluster_state: InitialState::New,
         initial_cluster_token: "trial".to_owned(),
         // The members may have these ports.
-        extra: config.extra.clone().into_iter().filter(|it| !it.0.starts_with("listen-")).collect(),
+        extra: config
+            .extra
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| !name.starts_with("listen-"))
+            .collect(),
     };
+
     let mut command = engine.command(&config)?;
     // An error here is one of the trial itself, such as a full disk, and says nothing about the
     // settings.
@@ -94,10 +101,12 @@ async fn run_until_answer(command: &mut tokio::process::Command) -> io::Result<O
         .stderr(output.try_clone()?)
         .kill_on_drop(true)
         .spawn()?;
-    if let Some(pid) = child.id().and_then(|it| Pid::from_raw(i32::try_from(it).ok()?)) {
+
+    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
         let limit = Rlimit { current: Some(MAX_CPU_SECONDS), maximum: Some(MAX_CPU_SECONDS) };
         prlimit(Some(pid), Resource::Cpu, limit)?;
     }
+
     let socket = dir.path().join(PEER_SOCKET);
     let ended = async {
         loop {
@@ -115,6 +124,7 @@ async fn run_until_answer(command: &mut tokio::process::Command) -> io::Result<O
         child.kill().await?;
         return Ok(None);
     }
+
     let mut text = Vec::new();
     output.rewind()?;
     output.read_to_end(&mut text)?;

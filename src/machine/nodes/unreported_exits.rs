@@ -27,22 +27,25 @@ impl UnreportedExits {
     /// once.
     pub(super) fn reap(&self, node: NodeName, mut child: Child, member: Option<MemberId>) {
         self.lock().remove(&node);
+
         let exits = self.clone();
         tokio::spawn(async move {
             let Ok(status) = child.wait().await else { return };
+
             let code = status.code().and_then(|code| u8::try_from(code).ok());
             let kind = ExitKind::ALL.into_iter().find(|kind| Some(kind.code()) == code);
             if let Some(kind) = kind {
                 let detail = format!("quorate node ended with exit code {}", kind.code());
                 exits.record(&node, Exit { kind, member, at: Clock.now(), detail });
             }
+
             // SIGKILL and SIGTERM are left out, because `quorate up` and people stop nodes with
             // them.
             let is_crash =
-                |it: &i32| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(it);
+                |signal: &i32| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(signal);
             if let Some(signal) = status.signal().filter(is_crash) {
-                let (kind, detail) =
-                    (ExitKind::Killed, format!("quorate node was ended by signal {signal}"));
+                let kind = ExitKind::Killed;
+                let detail = format!("quorate node was ended by signal {signal}");
                 exits.record(&node, Exit { kind, member, at: Clock.now(), detail });
             }
         });

@@ -40,7 +40,8 @@ impl<'a> Start<'a> {
         engine: Option<&Path>,
         found: OnFinding<'_>,
     ) -> Result<Self, RunError> {
-        let (file, source) = (&loaded.spec, loaded.source());
+        let file = &loaded.spec;
+        let source = loaded.source();
         let recorded = home.read_record()?;
         let (as_written, _) = cluster_file::resolve_spec(file, source, recorded.as_ref())?;
         cluster_file::refuse_remote_addresses(file, &as_written, source)?;
@@ -75,6 +76,7 @@ impl<'a> Start<'a> {
     pub(crate) fn lock_home(&mut self, found: OnFinding<'_>) -> Result<(), RunError> {
         self.home.create()?;
         self.home = self.home.lock()?;
+
         // The home is read again, because another `up` may have changed it before this one got the lock.
         self.successor =
             Successor::find(&self.home, &self.loaded.spec, self.loaded.source(), None)?;
@@ -92,11 +94,13 @@ impl<'a> Start<'a> {
     ) -> Result<(End, UpInvocation), RunError> {
         let Start { loaded, home, engine, successor, .. } = self;
         let Successor { spec, wanted, kept_sections, .. } = successor;
-        let file = loaded.source().map(|it| (it.path, it.text.as_bytes().to_vec()));
+
+        let file = loaded.source().map(|source| (source.path, source.text.as_bytes().to_vec()));
         let mut run =
             Run::new(&wanted.name, &home, engine.upstream_path(), file, metrics_address, emit)?;
         run.serve_metrics()?;
         (run.emit)(Event::Started(&wanted));
+
         let executor = LocalNodes::new(home, engine);
         let mut machine = Machine { spec, wanted, kept_sections, executor, observed: None };
         let end = Box::pin(run.run(&mut machine, signals)).await?;
@@ -113,6 +117,7 @@ fn save_spec(
     if home.read_record()?.as_ref() != Some(record) {
         home.write_record(record)?;
     }
+
     last_spec::write_spec(home, spec)?;
     home.hide_from_git(wanted.nodes.keys());
     write_home_hint(home, spec.needs_ports(), wanted, found);
@@ -141,7 +146,9 @@ impl Agent for Machine {
         path: &Path,
         bytes: Vec<u8>,
     ) -> Result<Option<End>, RunError> {
-        let (home, found) = (&run.home, &mut |it| (run.emit)(Event::Finding(it)));
+        let home = &run.home;
+        let found = &mut |finding| (run.emit)(Event::Finding(finding));
+
         let (written, text) = cluster_file::parse_spec(bytes, path)?;
         let file = SpecSource { path, text: &text };
         let source = Some(file);
@@ -160,29 +167,35 @@ impl Agent for Machine {
         save_spec(home, &successor, found)?;
 
         let Successor { spec, wanted, kept_sections, .. } = successor;
-        let stage = self.wanted.options.tls.clone().map(|it| it.stage).unwrap_or_default();
+        let stage = self.wanted.options.tls.clone().map(|tls| tls.stage).unwrap_or_default();
         let wanted = home.wanted_in_stage(&wanted, &stage);
         let wanted = Wanted { is_restored: self.wanted.is_restored, ..wanted };
-        let (new, old) = (&spec.spec, &self.spec.spec);
+
+        let new = &spec.spec;
+        let old = &self.spec.spec;
         // A new comment in the file, for example, is no change.
-        if wanted != self.wanted
+        let has_changed = wanted != self.wanted
             || new.paused != old.paused
-            || (&new.tls, &new.auth, &new.backup) != (&old.tls, &old.auth, &old.backup)
-        {
+            || (&new.tls, &new.auth, &new.backup) != (&old.tls, &old.auth, &old.backup);
+        if has_changed {
             (run.emit)(Event::Progress("the file has changed; following it"));
             (run.emit)(Event::Wanted(&wanted));
         }
-        (self.spec, self.wanted, self.kept_sections) = (spec, wanted, kept_sections);
+
+        self.spec = spec;
+        self.wanted = wanted;
+        self.kept_sections = kept_sections;
         Ok(None)
     }
 
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
         let former_tls = self.wanted.options.tls.clone();
         let file_problem = run.file_problem().map(str::to_owned);
-        let print = &mut |it: &str| (run.emit)(Event::Progress(it));
+        let print = &mut |text: &str| (run.emit)(Event::Progress(text));
         let mut turn = LocalTurn::new(&mut self.executor, &self.spec.spec, &mut self.wanted, print)
             .with_state_of_file(file_problem.as_deref(), &self.kept_sections);
         let result = take_turn(&mut turn).await;
+
         if self.wanted.options.tls != former_tls {
             (run.emit)(Event::Wanted(&self.wanted));
         }
@@ -206,6 +219,7 @@ impl Agent for Machine {
         let statuses = self.executor.last_statuses().clone();
         run.report_turn(&turn, &self.spec.spec, &statuses, &self.executor.own_state());
         run.note_write(written, &mut self.executor.failures);
+
         let pause = pause_after(&turn);
         self.observed = Some(turn.seen);
         pause
@@ -216,9 +230,11 @@ impl Agent for Machine {
         if let Some(end) = run.find_lost_home() {
             return Ok(end);
         }
+
         (run.emit)(Event::Ending(
             "stopping the members; their data stays (once more to stop them at once)",
         ));
+
         let nodes = nodes_in_stop_order(&run.home, self.observed.as_ref())?;
         let mut report = |what: &str| (run.emit)(Event::Progress(what));
         let in_order = async {

@@ -57,6 +57,7 @@ impl<'a> LocalTurn<'a> {
             let is_held = self.local.is_held_for_auth && self.spec.auth.is_none();
             self.local.certificates.report(tls, &self.tls_goal(), is_held);
         }
+
         // Users whose state cannot be read do not count as applied.
         let auth = self.local.home.read_status().ok().flatten();
         ServiceStatus {
@@ -87,8 +88,13 @@ impl Executor for LocalTurn<'_> {
 
     fn members(&mut self, _: &Observed) -> Members<'_> {
         let LocalNodes { client, endpoints, client_urls, history, .. } = self.local;
-        let (endpoints, client_urls) = (endpoints.clone(), client_urls.clone());
-        Members { client, endpoints, client_urls, lease: None, history }
+        Members {
+            client,
+            endpoints: endpoints.clone(),
+            client_urls: client_urls.clone(),
+            lease: None,
+            history,
+        }
     }
 
     fn failures(&mut self) -> &mut Failures {
@@ -99,6 +105,7 @@ impl Executor for LocalTurn<'_> {
         self.local.home.check_lock()?;
         let taken_up = self.local.update_record(None);
         self.local.failures.note(Work::REQUESTS, taken_up);
+
         self.local.client.set_election_timeout(self.wanted.options.election_timeout_ms);
         self.local.home.follow_standby_record(self.wanted);
         if !self.spec.is_paused() {
@@ -108,10 +115,12 @@ impl Executor for LocalTurn<'_> {
         if let Some(file) = self.local.home.read_record()? {
             self.wanted.follow_default_quota(self.spec, file.default_quota_bytes());
         }
+
         self.services.tls = self.local.prepare_tls(self.spec, self.wanted)?;
         if let Some(tls) = &self.services.tls {
             *self.wanted = self.local.home.wanted_in_stage(self.wanted, &tls.stage);
         }
+
         let seen = self.observe().await?;
         let readable = self.local.check_nodes_readable(&seen);
         self.local.failures.note(Work("reading the nodes"), readable);
@@ -147,8 +156,10 @@ impl Executor for LocalTurn<'_> {
     ) -> Result<(), LocalError> {
         let home = &self.local.home;
         let tls = home.update_status(turn.report.services.tls.as_ref());
-        let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
+        let hashes =
+            home.update_status(Some(&seen.upkeep.hashes).filter(|verdict| !verdict.is_clean()));
         let written = tls.and(hashes).and(home.record_superseded(&turn.report));
+
         for warning in self.local.take_warnings() {
             (self.print)(&warning);
         }
@@ -162,11 +173,15 @@ impl Nodes for LocalTurn<'_> {
         seen: &Observed,
         step: &Step,
     ) -> Result<Option<Outcome>, LocalError> {
-        for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
+        for (name, _) in seen.nodes.iter().filter(|(_, node)| node.health.has_leader()) {
             change_trial::end_trial(&self.local.home.node_home(name));
         }
-        let installed =
-            seen.rollout.target.programs.first().filter(|_| seen.rollout.unreadable.is_none());
+
+        let installed = if seen.rollout.unreadable.is_none() {
+            seen.rollout.target.programs.first()
+        } else {
+            None
+        };
         self.local.follow_rollout(self.wanted, seen, installed.map(String::as_str));
 
         if matches!(step, Step::Found { founding: None, .. }) {
@@ -181,11 +196,13 @@ impl Nodes for LocalTurn<'_> {
 
     async fn record(&mut self, _: &Observed, step: &Step) -> Result<Option<Outcome>, LocalError> {
         self.local.begin_step(step)?;
+
         let Step::Remove { member, node, why } = step else { return Ok(None) };
         let LocalNodes { home, clock, .. } = self.local;
         let Some(mut file) = home.read_record()? else {
             return Ok(Some(not_now("cluster.json is gone; nothing is removed without a record")));
         };
+
         if record_removal(&mut file.record, node.as_ref(), *member, *why, clock.steady_now()) {
             home.write_record(&file)?;
         }
@@ -237,6 +254,7 @@ impl Security for LocalTurn<'_> {
     ) -> Result<Option<Outcome>, LocalError> {
         self.local.is_held_for_auth = progress.is_held_for_auth;
         self.services.tls = self.services.tls.as_ref().map(|_| progress.tls);
+
         self.local.home.update_status(progress.auth.as_ref())?;
         self.local.home.update_status(self.services().tls.as_ref())?;
         Ok(None)

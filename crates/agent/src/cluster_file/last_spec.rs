@@ -16,38 +16,57 @@ use crate::{BadInput, RunError};
 pub const FILE_NAME: &str = "spec.yaml";
 
 /// Writes the spec that `up` uses from now on, in place of the previous one.
+///
+/// # Errors
+///
+/// The copy cannot be written, or the home is lost.
 pub fn write_spec(home: &ClusterHome, spec: &EtcdCluster) -> Result<(), RunError> {
-    let text = to_yaml_text(spec).map_err(|it| RunError::Other(it.into()))?;
+    let text = to_yaml_text(spec).map_err(|error| RunError::Other(error.into()))?;
     home.write_text(FILE_NAME, &text)?;
     Ok(())
 }
 
 /// The desired state of the cluster: the copy with its defaults filled in, and with the ports that
 /// `up` chose and wrote into `record_file`, in the present stage of TLS.
+///
+/// # Errors
+///
+/// The copy, the record or `tls.json` cannot be read, or [`super::resolve_spec`] refuses the copy.
 pub fn read_wanted(home: &ClusterHome, record_file: &RecordFile) -> Result<Wanted, RunError> {
     let (spec, text) = read_spec(home)?;
     let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
     let (mut wanted, _) = super::resolve_spec(&spec, Some(source), Some(record_file))?;
+
     wanted.follow_defaults(home.read_defaults()?.unwrap_or(Defaults::Safe));
     home.follow_standby_record(&mut wanted);
-    Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
+    let tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
+    Ok(home.wanted_in_stage(&wanted, &tls.stage))
 }
 
 /// The spec in force, without its defaults filled in, and its text.
+///
+/// # Errors
+///
+/// The copy is missing, cannot be read, or is no valid spec.
 pub fn read_spec(home: &ClusterHome) -> Result<(EtcdCluster, String), RunError> {
     let path = home.dir().join(FILE_NAME);
-    let text = std::fs::read_to_string(&path).map_err(|it| RunError::Failed {
+    let text = std::fs::read_to_string(&path).map_err(|error| RunError::Failed {
         what: format!("cannot read {} (`quorate up` writes it)", path.display()),
-        source: it.into(),
+        source: error.into(),
     })?;
+
     let name = path.display().to_string();
-    let saved = parse_saved_spec(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    let saved = parse_saved_spec(&text, &name).map_err(|error| BadInput(error.to_string()))?;
     // The copy of an agent still has the sections that only end something.
     Ok((EtcdCluster { spec: saved.spec.succeeding(None), ..saved }, text))
 }
 
 /// The copy of the spec in force. If that is lost, the file has to say what becomes of each
 /// protection of which the home has a trace.
+///
+/// # Errors
+///
+/// The copy is lost, and `file` has no section for the TLS or the backups that the cluster uses.
 pub fn read_spec_in_force(
     home: &ClusterHome,
     file: &ClusterSpec,
@@ -63,6 +82,7 @@ pub fn read_spec_in_force(
         None if has_backups => "spec.backup",
         _ => return Ok(None),
     };
+
     let copy = home.dir().join(FILE_NAME);
     let what = format!("this is in force, and its copy in {} is lost", copy.display());
     Err(SpecError::at(path, what, "write the section again"))

@@ -36,9 +36,14 @@ fn read_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// As [`read_bytes`], with an error that names the file.
+/// Reads the bytes of a file, up to one more than a cluster file may have; `-` is standard input.
+///
+/// # Errors
+///
+/// The file cannot be read. The error names it.
 pub fn read_file(path: &Path) -> Result<Vec<u8>, BadInput> {
-    read_bytes(path).map_err(|e| BadInput(format!("{}: cannot be read ({e})", path.display())))
+    read_bytes(path)
+        .map_err(|error| BadInput(format!("{}: cannot be read ({error})", path.display())))
 }
 
 /// The absolute path of a file, so that paths which were given in different directories can be
@@ -95,14 +100,19 @@ impl LoadedSpec<'_> {
 
 /// Reads the spec in a cluster file (`-` is standard input). If `file` is `None`, returns the spec
 /// of the default cluster.
+///
+/// # Errors
+///
+/// The file cannot be read, or [`parse_spec`] refuses it.
 pub fn read_spec(file: Option<&Path>) -> Result<LoadedSpec<'_>, RunError> {
     let Some(path) = file else {
         let spec = spec::default_local_cluster(DEFAULT_CLUSTER_NAME);
         return Ok(LoadedSpec { spec, file: None, text: String::new() });
     };
+
     let name = path.display();
-    let bytes = read_bytes(path).map_err(|e| {
-        BadInput(format!("{name}: cannot be read ({e}); give a file that holds an EtcdCluster"))
+    let bytes = read_bytes(path).map_err(|error| {
+        BadInput(format!("{name}: cannot be read ({error}); give a file that holds an EtcdCluster"))
     })?;
     let (spec, text) = parse_spec(bytes, path)?;
     Ok(LoadedSpec { spec, file, text })
@@ -110,10 +120,15 @@ pub fn read_spec(file: Option<&Path>) -> Result<LoadedSpec<'_>, RunError> {
 
 /// Parses the bytes of a cluster file. Returns the spec and the decoded text. `path` is only used
 /// in error messages.
+///
+/// # Errors
+///
+/// [`RunError::BadInput`] if the bytes are no text, or no valid `EtcdCluster`.
 pub fn parse_spec(bytes: Vec<u8>, path: &Path) -> Result<(EtcdCluster, String), RunError> {
     let name = path.display().to_string();
-    let text = text::decode_text(&bytes).map_err(|e| BadInput(format!("{name}: {e}")))?;
-    let spec = spec::parse_cluster_file(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    let text = text::decode_text(&bytes).map_err(|error| BadInput(format!("{name}: {error}")))?;
+    let spec =
+        spec::parse_cluster_file(&text, &name).map_err(|error| BadInput(error.to_string()))?;
     Ok((spec, text))
 }
 
@@ -123,7 +138,9 @@ pub fn parse_spec(bytes: Vec<u8>, path: &Path) -> Result<(EtcdCluster, String), 
 /// `recorded` is the present content of `cluster.json`. It contains the ports of nodes for which
 /// the spec gives no addresses. These nodes keep their ports, and new ones get free ports.
 ///
-/// Returns an error if the spec is invalid, or if it changes the cluster's name or token.
+/// # Errors
+///
+/// The spec is invalid or changes the cluster's name or token, or no ports can be chosen.
 pub fn resolve_spec(
     spec: &EtcdCluster,
     source: Option<SpecSource<'_>>,
@@ -133,28 +150,35 @@ pub fn resolve_spec(
         spec::check_same_cluster(&recorded.name, &recorded.token, spec)
             .map_err(|error| SpecSource::spec_error(source, error))?;
     }
-    let mut ports = recorded.map(|it| it.ports.clone()).unwrap_or_default();
+
+    let mut ports = recorded.map(|recorded| recorded.ports.clone()).unwrap_or_default();
     if spec.needs_ports() {
         network::allocate_ports(&mut ports, spec.node_names())?;
     }
+
     let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
     // Tests shorten the planner's delays, as in `{"foreignMemberStartMs": 8000}`.
     if let Ok(delays) = std::env::var("QUORATE_TEST_DELAYS") {
-        wanted.delays = serde_json::from_str(&delays).map_err(|it| RunError::Failed {
+        wanted.delays = serde_json::from_str(&delays).map_err(|error| RunError::Failed {
             what: "QUORATE_TEST_DELAYS is not valid".to_owned(),
-            source: it.into(),
+            source: error.into(),
         })?;
     }
     wanted.follow_default_quota(&spec.spec, recorded.and_then(RecordFile::default_quota_bytes));
-    wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
+    wanted.is_restored |= recorded.is_some_and(|recorded| recorded.recovery.is_some());
+
     let mut record_file =
         recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));
     record_file.ports = ports;
     Ok((wanted, record_file))
 }
 
-/// Returns an error if a node has an address of another machine, for a cluster that runs on
-/// this one alone. Callers make this check before they connect to any of the addresses.
+/// Checks the addresses of a cluster that runs on this machine alone. Callers make this check
+/// before they connect to any of them.
+///
+/// # Errors
+///
+/// A node has an address of another machine, or the spec has `hosts`.
 pub fn refuse_remote_addresses(
     spec: &EtcdCluster,
     wanted: &Wanted,

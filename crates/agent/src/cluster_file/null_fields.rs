@@ -13,21 +13,34 @@ const MAX_WARNINGS: usize = 10;
 
 /// Checks a file against the spec in force that is stored in the home of a cluster on one machine,
 /// if there is one.
+///
+/// # Errors
+///
+/// The stored spec cannot be read, or [`check_against`] refuses the file.
 pub fn check(
     spec: &EtcdCluster,
     source: Option<SpecSource<'_>>,
     home: &ClusterHome,
     found: OnFinding<'_>,
 ) -> Result<(), RunError> {
-    let Some(source) = source.filter(|it| !find(spec, *it).is_empty()) else { return Ok(()) };
+    let Some(source) = source else { return Ok(()) };
+    if find(spec, source).is_empty() {
+        return Ok(());
+    }
+
     if home.dir().join(last_spec::FILE_NAME).try_exists()? {
-        return check_against(spec, source, &last_spec::read_spec(home)?.0, found);
+        let (in_force, _) = last_spec::read_spec(home)?;
+        return check_against(spec, source, &in_force, found);
     }
     warn(spec, Some(source), found);
     Ok(())
 }
 
 /// Checks a file against the spec in force of a cluster on one machine.
+///
+/// # Errors
+///
+/// A field without a value would turn off a section that is in force.
 pub fn check_against(
     spec: &EtcdCluster,
     source: SpecSource<'_>,

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::Timestamp;
 
+use crate::BadInput;
 use crate::cluster_file::read_file;
 
 /// A change is reported once the file has stayed the same for this time, in milliseconds. Before
@@ -39,8 +40,8 @@ impl ClusterFileWatcher {
     /// Watches the file with this path. `bytes` is its present content, which `up` has already
     /// read.
     pub(crate) fn new(path: &Path, bytes: Vec<u8>) -> Self {
-        let is_rereadable =
-            !std::fs::metadata(path).is_ok_and(|it| !it.is_file()) && path != Path::new("-");
+        let is_special = std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+        let is_rereadable = !is_special && path != Path::new("-");
         ClusterFileWatcher {
             path: path.to_owned(),
             reported: Ok(bytes),
@@ -55,7 +56,7 @@ impl ClusterFileWatcher {
         if !self.is_rereadable {
             return ClusterFileChange::None;
         }
-        self.detect_change(read_file(&self.path).map_err(|it| it.0), now)
+        self.detect_change(read_file(&self.path).map_err(|BadInput(why)| why), now)
     }
 
     /// Makes [`ClusterFileWatcher::poll`] report the present content once more. The caller needs
@@ -75,6 +76,7 @@ impl ClusterFileWatcher {
             self.unreported = None;
             return ClusterFileChange::None;
         }
+
         match &self.unreported {
             Some((previous, since)) if *previous == read => {
                 if now.since(*since) < SETTLE_MS {
@@ -86,6 +88,7 @@ impl ClusterFileWatcher {
                 return ClusterFileChange::None;
             }
         }
+
         self.unreported = None;
         self.reported.clone_from(&read);
         match read {
@@ -105,6 +108,7 @@ mod tests {
         let mut file = ClusterFileWatcher::new(&path, b"three".to_vec());
         let mut read =
             |text: &str, at| file.detect_change(Ok(text.as_bytes().to_vec()), Timestamp(at));
+
         assert_eq!(read("three", 0), ClusterFileChange::None);
         assert_eq!(read("", 100), ClusterFileChange::None, "truncated by an editor");
         assert_eq!(read("thr", 400), ClusterFileChange::None, "still being written");

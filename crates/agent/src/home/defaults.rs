@@ -6,6 +6,10 @@ use super::{ClusterHome, ClusterHomeError};
 
 impl ClusterHome {
     /// The defaults of the cluster in this home; `None` if there has been none yet.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::read_record`].
     pub fn read_defaults(&self) -> Result<Option<Defaults>, ClusterHomeError> {
         if let Some(file) = self.read_record()? {
             if let Some(founding) = file.record.founding {

@@ -20,7 +20,7 @@ impl ClusterHome {
     /// The paths that the commands for this cluster name.
     pub fn paths(&self) -> Home {
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let file = self.last_invocation().and_then(|it| it.file);
+        let file = self.last_invocation().and_then(|invocation| invocation.file);
         Home {
             dir: Some(text(self.dir())),
             file: file.as_deref().map(text),
@@ -42,6 +42,10 @@ impl ClusterHome {
 
     /// A command has not watched the cluster, and would take every outage for a new one. This adds
     /// what `quorate up` knows of it.
+    ///
+    /// # Errors
+    ///
+    /// `up.json` exists and cannot be read.
     pub fn add_outage_of_up(&self, observed: &mut Observed) -> Result<(), ClusterHomeError> {
         let lost = Some(ProblemKind::QuorumLost.reason());
         let lasts = |up: UpState| up.is_outage_lasting || up.blocked_reason.as_deref() == lost;
@@ -56,15 +60,19 @@ impl ClusterHome {
             facts.reconciler = Reconciler::Absent;
             return;
         };
+
         let now = Clock.now();
-        let times = self.last_marked_turn().map(|it| [it, up.since]);
+        let times = self.last_marked_turn().map(|marked| [marked, up.since]);
         let is_older_than = |ms| {
-            times.is_some_and(|it| it.iter().all(|at| at.is_in_future(now) || now.since(*at) > ms))
+            times.is_some_and(|times| {
+                times.iter().all(|at| at.is_in_future(now) || now.since(*at) > ms)
+            })
         };
         if is_older_than(STALL_MS) {
             facts.reconciler = Reconciler::Stalled { pid: up.process.pid };
         }
         facts.hosts.has_quorum_elsewhere |= up.has_quorum && !is_older_than(FRESH_MS);
+
         // The problems of agents are on their pages.
         if facts.hosts.hosts.is_empty() {
             facts.of_reconciler =

@@ -36,6 +36,7 @@ impl ClusterHome {
             .write(true)
             .open(&path)
             .map_err(io_error("open", &path))?;
+
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -46,10 +47,12 @@ impl ClusterHome {
             }
             Err(TryLockError::Error(source)) => return Err(io_error("lock", &path)(source)),
         }
+
         file.set_len(0)
             .and_then(|()| file.rewind())
             .and_then(|()| writeln!(file, "{}", std::process::id()))
             .map_err(io_error("write", &path))?;
+
         let home = self.with_lock(Arc::new(file));
         // Somebody may have deleted the home between opening and locking the file.
         home.check_lock()?;
@@ -64,8 +67,8 @@ impl ClusterHome {
     /// [`ClusterHomeError::Lost`] if it was deleted, moved or created again.
     pub fn check_lock(&self) -> Result<(), ClusterHomeError> {
         let Some(lock) = self.held_lock() else { return Ok(()) };
+
         let path = self.dir().join(LOCK_FILE);
-        let identity = |it: fs::Metadata| (it.dev(), it.ino());
         let locked = lock.metadata().map(identity).map_err(io_error("look at", &path))?;
         match fs::metadata(&path).map(identity) {
             Ok(found) if found == locked => Ok(()),
@@ -88,11 +91,12 @@ impl ClusterHome {
     /// Whether `process` has this home's lock file open. True if that cannot be found out. False if
     /// this home was copied from the one that the process has locked.
     pub(super) fn may_be_locked_by(&self, process: &ProcessRef) -> bool {
-        let identity = |it: fs::Metadata| (it.dev(), it.ino());
         let Ok(lock) = fs::metadata(self.dir().join(LOCK_FILE)).map(identity) else { return true };
         let Ok(open_files) = fs::read_dir(format!("/proc/{}/fd", process.pid)) else { return true };
-        let mut open_files = open_files.flatten().map(|it| fs::metadata(it.path()).map(identity));
-        open_files.any(|it| it.is_ok_and(|it| it == lock))
+
+        open_files.flatten().any(|descriptor| {
+            fs::metadata(descriptor.path()).map(identity).is_ok_and(|file| file == lock)
+        })
     }
 
     /// The path of the locked home now, if it was moved since.
@@ -101,8 +105,17 @@ impl ClusterHome {
         let path = fs::read_link(format!("/proc/self/fd/{descriptor}")).ok()?;
         // For a deleted file, the link ends with " (deleted)".
         let exists = path.file_name()? == LOCK_FILE && path.exists();
-        path.parent().filter(|it| exists && *it != real_path(self.dir())).map(Path::to_owned)
+        if !exists {
+            return None;
+        }
+
+        path.parent().filter(|dir| *dir != real_path(self.dir())).map(Path::to_owned)
     }
+}
+
+/// The device and the inode of a file, which stay the same when it is moved.
+fn identity(metadata: fs::Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
 }
 
 /// The open lock file, which this process has locked.
@@ -120,6 +133,7 @@ mod tests {
         let held = home.lock().unwrap();
         assert!(matches!(home.lock(), Err(ClusterHomeError::Held { holder: Some(_), .. })));
         held.write_text("a", "b").unwrap();
+
         let me = ProcessRef::current().unwrap();
         assert!(home.may_be_locked_by(&me));
         let copy = ClusterHome::new(root.path().join("copy"));
@@ -133,11 +147,12 @@ mod tests {
         fs::remove_dir_all(aside).unwrap();
         assert_eq!(held.moved_to(), None);
         let lost = held.check_lock();
-        assert!(lost.is_err_and(|it| it.to_string().contains("moved away")));
+        assert!(lost.is_err_and(|error| error.to_string().contains("moved away")));
+
         home.create().unwrap();
         let second = home.lock().unwrap();
         let lost = held.write_text("a", "c");
-        assert!(lost.is_err_and(|it| it.to_string().contains("made anew")));
+        assert!(lost.is_err_and(|error| error.to_string().contains("made anew")));
         assert!(!home.dir().join("a").exists(), "the first one wrote into the other's home");
         second.write_text("a", "d").unwrap();
     }

@@ -93,9 +93,9 @@ impl ClusterHome {
     pub fn read_record(&self) -> Result<Option<RecordFile>, ClusterHomeError> {
         let file: Option<RecordFile> = read_json(&self.dir.join("cluster.json"))?;
         match file {
-            Some(f) if f.format > RECORD_FORMAT_VERSION => Err(ClusterHomeError::Newer {
+            Some(file) if file.format > RECORD_FORMAT_VERSION => Err(ClusterHomeError::Newer {
                 path: self.dir.join("cluster.json"),
-                found: f.format,
+                found: file.format,
             }),
             other => Ok(other),
         }
@@ -118,7 +118,7 @@ impl ClusterHome {
     /// [`ClusterHomeError`], if the file exists and cannot be read.
     pub fn read_up_state(&self) -> Result<Option<UpState>, ClusterHomeError> {
         let state: Option<UpState> = read_json(&self.dir.join("up.json"))?;
-        Ok(state.filter(|s| s.process.is_alive() && self.may_be_locked_by(&s.process)))
+        Ok(state.filter(|state| state.process.is_alive() && self.may_be_locked_by(&state.process)))
     }
 
     /// How `quorate up` was last called on this home, whether it still runs or not; `None` if that
@@ -133,7 +133,7 @@ impl ClusterHome {
     /// # Errors
     ///
     /// [`ClusterHomeError::Io`].
-    pub fn write_up_state(&self, state: &UpState) -> Result<(), ClusterHomeError> {
+    pub(crate) fn write_up_state(&self, state: &UpState) -> Result<(), ClusterHomeError> {
         self.check_lock()?;
         write_json(&self.dir, "up.json", state)
     }
@@ -148,9 +148,10 @@ impl ClusterHome {
     pub fn nodes(&self) -> Result<Vec<NodeName>, ClusterHomeError> {
         let mut nodes = Vec::new();
         let entries = match fs::read_dir(&self.dir) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(nodes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(nodes),
             other => other.map_err(io_error("list", &self.dir))?,
         };
+
         for entry in entries {
             let entry = entry.map_err(io_error("list", &self.dir))?;
             let config = entry.path().join("config.env");
@@ -162,6 +163,7 @@ impl ClusterHome {
                 nodes.push(NodeName(name));
             }
         }
+
         nodes.sort();
         Ok(nodes)
     }
@@ -192,9 +194,10 @@ impl ClusterHome {
         let mut found = BTreeMap::new();
         let dir = self.requests_dir();
         let entries = match fs::read_dir(&dir) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(found),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
             other => other.map_err(io_error("list", &dir))?,
         };
+
         for entry in entries {
             let entry = entry.map_err(io_error("list", &dir))?;
             let Ok(name) = entry.file_name().into_string() else { continue };
@@ -216,7 +219,9 @@ impl ClusterHome {
     pub fn remove_replace_request(&self, node: &NodeName) -> Result<(), ClusterHomeError> {
         let path = self.requests_dir().join(&node.0);
         match fs::remove_file(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &path)(e)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(io_error("remove", &path)(error))
+            }
             _ => Ok(()),
         }
     }
@@ -239,18 +244,22 @@ impl ClusterHome {
 }
 
 /// The configuration that the node was last started with; `None` if there is no such file.
+///
+/// # Errors
+///
+/// The file cannot be read or parsed.
 pub fn read_config(home: &NodeHome) -> Result<Option<NodeConfig>, String> {
     let path = home.config_env_path();
-    let text = match std::fs::read_to_string(&path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        other => other.map_err(|e| format!("cannot read {}: {e}", path.display()))?,
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        other => other.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
     };
-    render::parse_env(&text).map(Some).map_err(|e| format!("{}: {e}", path.display()))
+    render::parse_env(&text).map(Some).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, ClusterHomeError> {
     let text = match fs::read_to_string(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other.map_err(io_error("read", path))?,
     };
     serde_json::from_str(&text)
@@ -260,7 +269,7 @@ fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, Clu
 
 fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), ClusterHomeError> {
     let mut text = serde_json::to_string_pretty(value)
-        .map_err(|e| io_error("write", &dir.join(name))(io::Error::other(e)))?;
+        .map_err(|error| io_error("write", &dir.join(name))(io::Error::other(error)))?;
     text.push('\n');
     write_text(dir, name, &text)
 }

@@ -125,6 +125,10 @@ impl ClusterHome {
     }
 
     /// Deletes Quorate's files, and the home if that leaves it empty. Returns the names of what stays in it.
+    ///
+    /// # Errors
+    ///
+    /// A directory cannot be listed, or a file cannot be deleted. The call can be repeated.
     pub fn delete_own_files(&self) -> Result<Vec<String>, ClusterHomeError> {
         for name in list(self.dir()).map_err(io_error("list", self.dir()))? {
             let path = self.dir().join(name);
@@ -136,6 +140,10 @@ impl ClusterHome {
     }
 
     /// As [`ClusterHome::delete_own_files`], but the homes of nodes stay, with any data that was set aside.
+    ///
+    /// # Errors
+    ///
+    /// A directory cannot be listed, or a file cannot be deleted. The call can be repeated.
     pub fn delete_files_beside_nodes(&self) -> Result<Vec<String>, ClusterHomeError> {
         let delete_rest = || {
             empty_and_remove(&self.dir().join(TLS_DIR), delete_certificates)?;
@@ -145,6 +153,7 @@ impl ClusterHome {
             list(self.dir())
         };
         let left = delete_rest().map_err(io_error("delete", self.dir()))?;
+
         // The directory stays if it has other files, or is a mount point or a link.
         let _ = fs::remove_dir(self.dir());
         Ok(left.into_iter().filter(|name| name != "lost+found").collect())
@@ -211,6 +220,7 @@ fn delete_certificates(dir: &Path) -> io::Result<()> {
         let dirs = list(users)?.into_iter().map(|user| users.join(user));
         dirs.filter(|dir| dir.is_dir()).try_for_each(|dir| empty_and_remove(&dir, delete_bundle))
     })?;
+
     delete_named(dir, &["rotate-ca"])?;
     delete_own_ignore_file(dir)
 }

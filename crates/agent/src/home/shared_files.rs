@@ -25,20 +25,27 @@ pub fn hide_new_files() {
 
 /// Creates a directory and the missing ones above it, so that a member can pass through them whatever
 /// the umask is. They are durable when this returns.
-pub fn create_public_dirs(dir: &Path) -> io::Result<()> {
-    let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
+pub(crate) fn create_public_dirs(dir: &Path) -> io::Result<()> {
+    let is_missing = |above: &&Path| !above.as_os_str().is_empty() && !above.exists();
     let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
     create_dirs(dir)?;
-    missing.into_iter().try_for_each(|it| {
-        fs::set_permissions(it, Permissions::from_mode(PUBLIC_DIR_MODE))?;
-        File::open(it)?.sync_all()
-    })
+
+    for created in missing {
+        fs::set_permissions(created, Permissions::from_mode(PUBLIC_DIR_MODE))?;
+        File::open(created)?.sync_all()?;
+    }
+    Ok(())
 }
 
 impl ClusterHome {
     /// Creates the directories above the home for a member that does not run as root.
+    ///
+    /// # Errors
+    ///
+    /// A directory cannot be created, or cannot be given its permissions.
     pub fn create_public_parents(&self) -> Result<(), ClusterHomeError> {
-        let Some(dir) = self.dir().parent().filter(|it| *it != Path::new(HOST_HOMES_DIR)) else {
+        let Some(dir) = self.dir().parent().filter(|parent| *parent != Path::new(HOST_HOMES_DIR))
+        else {
             return Ok(());
         };
         create_public_dirs(dir).map_err(io_error("create", dir))
@@ -46,7 +53,7 @@ impl ClusterHome {
 
     /// The user to whom the homes of the nodes were given; `None` if they were not.
     pub fn member_user(&self) -> Option<User> {
-        self.nodes().ok()?.iter().find_map(|it| self.node_home(it).member_user())
+        self.nodes().ok()?.iter().find_map(|node| self.node_home(node).member_user())
     }
 
     /// Where a standby that does not run as root reads the credentials for its source. The name has a
@@ -58,6 +65,10 @@ impl ClusterHome {
 
 /// Lets the user's group read a file that is about to replace another, so that a member which reloads
 /// it never finds it closed.
+///
+/// # Errors
+///
+/// The file's group or permissions cannot be changed.
 pub fn share_new_file(file: &File, user: User) -> io::Result<()> {
     fchown(file, None, Some(user.group_id))?;
     file.set_permissions(Permissions::from_mode(READABLE_MODE))

@@ -63,7 +63,7 @@ impl ClusterHome {
     /// holds up all restarts later in the turn.
     pub fn follow_standby_record(&self, wanted: &mut Wanted) {
         if let Ok(record) = self.read_status::<RolloutRecord>() {
-            wanted.follow_standby_record(record.and_then(|it| it.standby).as_ref());
+            wanted.follow_standby_record(record.and_then(|record| record.standby).as_ref());
         }
     }
 
@@ -73,8 +73,13 @@ impl ClusterHome {
     }
 
     /// Keeps that for a time without a quorum, if the report tells.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::write_status`].
     pub fn record_superseded(&self, report: &Report) -> Result<(), ClusterHomeError> {
-        report.is_superseded.map_or(Ok(()), |it| self.update_status(it.then_some(&Superseded {})))
+        let Some(is_superseded) = report.is_superseded else { return Ok(()) };
+        self.update_status(is_superseded.then_some(&Superseded {}))
     }
 
     /// Reads a status; `None` if the cluster does not use that feature.
@@ -88,23 +93,31 @@ impl ClusterHome {
             Some(StatusFile { format: found, .. }) if found > FORMAT => {
                 Err(ClusterHomeError::Newer { path, found })
             }
-            file => Ok(file.map(|it| it.status)),
+            file => Ok(file.map(|file| file.status)),
         }
     }
 
     /// As [`Self::write_status`], unless the file has this status already. A file that cannot be
     /// read is replaced.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::write_status`].
     pub fn update_status<T: StoredStatus + PartialEq>(
         &self,
         status: Option<&T>,
     ) -> Result<(), ClusterHomeError> {
-        if self.read_status::<T>().is_ok_and(|it| it.as_ref() == status) {
+        if self.read_status::<T>().is_ok_and(|stored| stored.as_ref() == status) {
             return Ok(());
         }
         self.write_status(status)
     }
 
     /// Writes a status durably, or removes its file.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be written or removed, or the home is lost.
     pub fn write_status<T: StoredStatus>(
         &self,
         status: Option<&T>,
@@ -115,6 +128,10 @@ impl ClusterHome {
     }
 
     /// Removes a file of the home, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// The file exists and cannot be removed.
     pub fn remove_file(&self, name: &str) -> Result<(), ClusterHomeError> {
         let path = self.dir().join(name);
         match fs::remove_file(&path) {

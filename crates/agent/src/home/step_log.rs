@@ -25,8 +25,11 @@ pub struct StepLog(pub Vec<PastStep>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PastStep {
+    /// When it was noted, by the wall clock.
     pub at: Timestamp,
+    /// What has happened and why, for a person to read.
     pub text: String,
+    /// Whether it is an obstacle.
     pub is_warning: bool,
 }
 
@@ -35,8 +38,8 @@ impl StoredStatus for StepLog {
 }
 
 impl StepLog {
-    /// Returns false if the turn has brought nothing new.
-    pub fn add(&mut self, turn: &Turn, at: Timestamp) -> bool {
+    /// Adds the step of a turn. Returns false if the turn has brought nothing new.
+    pub(crate) fn add(&mut self, turn: &Turn, at: Timestamp) -> bool {
         let text = match &turn.step {
             _ if turn.outcome != Outcome::Done => return false,
             Step::Done if turn.report.is_ready() => turn.why.to_owned(),
@@ -45,9 +48,10 @@ impl StepLog {
             step => format!("{step}: {}", turn.why),
         };
         let text: String = text.chars().take(MAX_TEXT_CHARS).collect();
-        if self.0.last().is_some_and(|it| it.text == text) {
+        if self.0.last().is_some_and(|last| last.text == text) {
             return false;
         }
+
         // The new step has to stay the last one if the clock was set back.
         for step in &mut self.0 {
             step.at = step.at.min(at);
@@ -59,7 +63,7 @@ impl StepLog {
     /// Adds steps, such as those of another host. All agents note the same obstacles, which are kept once.
     pub fn merge(&mut self, steps: impl IntoIterator<Item = PastStep>) {
         self.0.extend(steps);
-        self.0.sort_by_key(|it| it.at);
+        self.0.sort_by_key(|step| step.at);
         self.0.dedup_by(|later, earlier| later.text == earlier.text);
         self.0.drain(..self.0.len().saturating_sub(MAX_STEPS));
     }
@@ -67,14 +71,15 @@ impl StepLog {
 
 impl ClusterHome {
     /// Notes a turn without writing any data, which also works on a full disk.
-    pub fn mark_turn(&self, at: Timestamp) -> io::Result<()> {
+    pub(crate) fn mark_turn(&self, at: Timestamp) -> io::Result<()> {
         File::open(self.dir().join(StepLog::FILE_NAME))?
             .set_modified(UNIX_EPOCH + Duration::from_millis(at.0))
     }
 
     /// When a turn was last noted; `None` under a release that does not do that.
-    pub fn last_marked_turn(&self) -> Option<Timestamp> {
+    pub(crate) fn last_marked_turn(&self) -> Option<Timestamp> {
         let time = self.dir().join(StepLog::FILE_NAME).metadata().ok()?.modified().ok()?;
-        time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(Timestamp)
+        let since_epoch = time.duration_since(UNIX_EPOCH).ok()?;
+        since_epoch.as_millis().try_into().ok().map(Timestamp)
     }
 }

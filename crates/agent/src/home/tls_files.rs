@@ -58,8 +58,8 @@ impl ClusterHome {
 
     /// The wanted cluster in this stage, with the certificates of this home.
     pub fn wanted_in_stage(&self, wanted: &Wanted, stage: &TlsStage) -> Wanted {
-        let copy = stage.uses_tls().then(|| self.members_copy(&wanted.name)).flatten();
-        let dir = copy.map_or_else(|| self.bundle_dir(&BundleName::Members), |it| it.0);
+        let copy = if stage.uses_tls() { self.members_copy(&wanted.name) } else { None };
+        let dir = copy.map_or_else(|| self.bundle_dir(&BundleName::Members), |(dir, _)| dir);
         wanted.clone().with_tls(stage, &dir.to_string_lossy())
     }
 
@@ -69,12 +69,15 @@ impl ClusterHome {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
+
         let dir = Path::new(ADOPTED_COPIES_DIR).join(cluster).join("tls/members");
         let services: Option<Vec<_>> = self.nodes().ok().and_then(|nodes| {
-            nodes.iter().map(|it| self.node_home(it).read_service().ok()).collect()
+            nodes.iter().map(|node| self.node_home(node).read_service().ok()).collect()
         });
+
         let owner = if let Some(services) = services {
-            let service = services.into_iter().flatten().find(|it| it.mount_point.is_some())?;
+            let service =
+                services.into_iter().flatten().find(|service| service.mount_point.is_some())?;
             (service.user_id, service.group_id)
         } else {
             // While it is unknown who runs the etcd, an existing copy stays in use and keeps its owner.
@@ -92,19 +95,27 @@ impl ClusterHome {
     pub fn read_bundles(&self, names: BTreeSet<BundleName>) -> Result<Bundles, CertificateError> {
         let mut bundles = Bundles::default();
         for name in names {
-            bundles.0.extend(read_bundle(&self.bundle_dir(&name))?.map(|it| (name, it)));
+            if let Some(bundle) = read_bundle(&self.bundle_dir(&name))? {
+                bundles.0.insert(name, bundle);
+            }
         }
         Ok(bundles)
     }
 
     /// Writes the bundles that differ from the `stored` ones.
+    ///
+    /// # Errors
+    ///
+    /// A file cannot be written, or the home is lost.
     pub fn write_bundles(
         &self,
         bundles: &Bundles,
         stored: &Bundles,
     ) -> Result<(), CertificateError> {
-        for (name, bundle) in bundles.0.iter().filter(|(name, it)| stored.0.get(name) != Some(it)) {
-            self.check_lock().map_err(|it| CertificateError(it.to_string()))?;
+        for (name, bundle) in
+            bundles.0.iter().filter(|(name, bundle)| stored.0.get(name) != Some(bundle))
+        {
+            self.check_lock().map_err(|error| CertificateError(error.to_string()))?;
             let reader = if *name == BundleName::Members { self.member_user() } else { None };
             write_bundle_for(reader, &self.bundle_dir(name), bundle)?;
         }
@@ -121,12 +132,17 @@ impl ClusterHome {
     }
 
     /// Reads what the issuer in the spec has to offer.
+    ///
+    /// # Errors
+    ///
+    /// A file of the issuer, or the request to replace the CA, exists and cannot be read.
     pub fn read_issuer(&self, spec: &ClusterSpec) -> Result<Issuer, CertificateError> {
         let Some(files) = spec.tls_issuer().files else {
             let request = read_file(&self.dir().join("tls").join(ROTATION_FILE))?;
-            let replaces = request.map(|it| String::from_utf8_lossy(&it).trim().to_owned());
+            let replaces = request.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
             return Ok(Issuer::Own { replaces });
         };
+
         let read = |(purpose, name)| {
             let dir = Path::new(&files.directory).join(name);
             let bundle = read_bundle(&dir)?.unwrap_or_default();
@@ -152,17 +168,23 @@ pub fn read_shared_ca(path: &Path) -> Result<Option<Bundle>, CertificateError> {
     let Some(content) = read_file(path)? else { return Ok(None) };
     let mut bundle = Bundle::default();
     bundle.add_file(AUTHORITY_FILE, &content);
+
     let fix = "copy it again from where `quorate create-ca` has written it";
     let damaged = |_| CertificateError(format!("{} has no CA with its key; {fix}", path.display()));
     Authority::read(&bundle).map(|_| Some(bundle)).map_err(damaged)
 }
 
+/// Reads a file with certificates or a key; `None` if there is none.
+///
+/// # Errors
+///
+/// It exists and cannot be read, or is larger than 4 MiB.
 pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CertificateError> {
     if matches!(path.try_exists(), Ok(false)) {
         return Ok(None);
     }
     let content = TlsFile { setting: "file", path: path.to_owned() }.read();
-    content.map(Some).map_err(|it| CertificateError(it.without_setting()))
+    content.map(Some).map_err(|error| CertificateError(error.without_setting()))
 }
 
 /// Reads the files of a bundle from a directory; `None` if there are none.

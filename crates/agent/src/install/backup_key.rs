@@ -28,16 +28,22 @@ impl BackupKey {
     pub fn find(spec: &ClusterSpec, file: &Path) -> Option<BackupKey> {
         let encryption = spec.succeeding(None).backup?.encryption?;
         let path = PathBuf::from(encryption.identity_file?);
+
         let is_installable = path.parent() == Path::new(CLUSTER_FILE).parent();
-        let beside =
-            path.file_name().filter(|_| is_installable).map(|name| file.with_file_name(name));
-        let given = beside.filter(|beside| beside.is_file());
+        let given = match path.file_name() {
+            Some(name) if is_installable => {
+                Some(file.with_file_name(name)).filter(|beside| beside.is_file())
+            }
+            _ => None,
+        };
         Some(BackupKey { path, given, recipients: encryption.recipients })
     }
 
     /// The file that has to be copied. An installed key is never replaced, because backups depend on it.
     fn to_copy(&self) -> Option<&PathBuf> {
-        self.given.as_ref().filter(|_| self.path.symlink_metadata().is_err())
+        let given = self.given.as_ref()?;
+        let is_installed = self.path.symlink_metadata().is_ok();
+        if is_installed { None } else { Some(given) }
     }
 
     /// Has an agent that runs without an installation use the key that one would copy.
@@ -50,7 +56,8 @@ impl BackupKey {
         }
     }
 
-    /// `is_copied` is the user's word that a copy of the key is elsewhere.
+    /// Checks that the key can be used, and would not be lost with this host. `is_copied` is the
+    /// user's word that a copy of the key is elsewhere.
     pub fn check(&self, home: &ClusterHome, is_copied: bool) -> Vec<Finding> {
         let source = self.to_copy().unwrap_or(&self.path);
         if let Err(why) = Keys::check_identity_file(source, Naming::Hosts) {
@@ -60,8 +67,8 @@ impl BackupKey {
         let mut findings = Vec::new();
         let first_key =
             |file: &Path| Keys::load(&[], Some(file)).ok().map(|keys| keys.fingerprint());
-        if let Some(given) =
-            self.given.as_ref().filter(|given| first_key(given) != first_key(source))
+        if let Some(given) = &self.given
+            && first_key(given) != first_key(source)
         {
             findings.push(Finding::Warning(format!(
                 "{} is not installed, because {} has another key, which stays; give all hosts the same file",
@@ -89,6 +96,7 @@ impl BackupKey {
     fn is_in_use(&self, home: &ClusterHome) -> bool {
         let Ok((in_force, _)) = last_spec::read_spec(home) else { return false };
         let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok();
+
         let mut specs = installed.map(|file| file.spec).into_iter().chain([in_force]);
         specs.any(|cluster| {
             let backup = cluster.spec.backup;
@@ -97,10 +105,15 @@ impl BackupKey {
     }
 
     /// The change that installs the key, if one is needed.
+    ///
+    /// # Errors
+    ///
+    /// The key beside the cluster file cannot be read.
     pub fn plan_change(&self) -> Result<Option<Change>, RunError> {
         // The check has reported a file that is no key, and it reads only so much.
         let is_key = |given: &&PathBuf| Keys::check_identity_file(given, Naming::Hosts).is_ok();
         let Some(given) = self.to_copy().filter(is_key) else { return Ok(None) };
+
         let content = fs::read(given).map_err(|error| RunError::Failed {
             what: format!("cannot read {}", given.display()),
             source: error.into(),

@@ -12,6 +12,7 @@ use crate::paths::CLUSTER_FILE;
 pub fn read_installed_care_spec() -> Option<ClusterSpec> {
     let file = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
     file.spec.external.as_ref()?;
+
     let in_force = last_spec::read_spec(&care_home(&file.metadata.name)).ok();
     Some(file.spec.succeeding(in_force.as_ref().map(|(saved, _)| &saved.spec)))
 }

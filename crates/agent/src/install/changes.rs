@@ -50,15 +50,24 @@ impl Change {
     /// The change that gives a file this content; `None` if it has it. An equal binary must not be
     /// written again, because its new modification time would make the agent restart its node.
     pub fn write(path: impl AsRef<Path>, content: impl Into<Vec<u8>>, mode: u32) -> Option<Change> {
-        let (path, content) = (path.as_ref(), content.into());
+        let path = path.as_ref();
+        let content = content.into();
+
         let owner_bits = mode & 0o700;
-        let is_in_place = fs::read(path).is_ok_and(|it| it == content)
-            && fs::metadata(path)
-                .is_ok_and(|it| it.permissions().mode() & owner_bits == owner_bits);
-        (!is_in_place).then(|| Change::Write { path: path.to_owned(), content, mode })
+        let has_owner_bits =
+            |metadata: fs::Metadata| metadata.permissions().mode() & owner_bits == owner_bits;
+        let has_content = fs::read(path).is_ok_and(|present| present == content);
+        if has_content && fs::metadata(path).is_ok_and(has_owner_bits) {
+            return None;
+        }
+        Some(Change::Write { path: path.to_owned(), content, mode })
     }
 
     /// Changes the host.
+    ///
+    /// # Errors
+    ///
+    /// The file system refuses the change, or the user cannot be created.
     pub fn make(&self) -> io::Result<()> {
         match self {
             Change::CreateDefaultUser => create_default_user(),
@@ -88,19 +97,23 @@ fn install_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 }
 
 /// Adds the changes that install this program and its unit.
+///
+/// # Errors
+///
+/// This program's own file cannot be read.
 pub fn add_program_and_unit(mut changes: Vec<Change>) -> Result<Vec<Change>, RunError> {
-    if !env::current_exe().is_ok_and(|it| it == Path::new(PACKAGED_BINARY)) {
-        let program = fs::read("/proc/self/exe").map_err(|it| RunError::Failed {
+    if !env::current_exe().is_ok_and(|program| program == Path::new(PACKAGED_BINARY)) {
+        let program = fs::read("/proc/self/exe").map_err(|error| RunError::Failed {
             what: "cannot read this program".to_owned(),
-            source: it.into(),
+            source: error.into(),
         })?;
         changes.extend(Change::write(BINARY, program, EXECUTABLE_MODE));
         changes.extend(Change::write(UNIT, UNIT_TEXT.replace(PACKAGED_BINARY, BINARY), TEXT_MODE));
     } else if !Path::new(PACKAGED_UNIT).exists() {
         changes.extend(Change::write(UNIT, UNIT_TEXT, TEXT_MODE));
-    } else if fs::read_to_string(UNIT).is_ok_and(|it| it.contains(BINARY)) {
+    } else if fs::read_to_string(UNIT).is_ok_and(|unit| unit.contains(BINARY)) {
         // These are left from an installation without the package, and would hide its files.
-        let leftovers = [UNIT, BINARY].into_iter().filter(|it| Path::new(it).exists());
+        let leftovers = [UNIT, BINARY].into_iter().filter(|path| Path::new(path).exists());
         changes.extend(leftovers.map(Change::Remove));
     }
     Ok(changes)
@@ -111,12 +124,14 @@ fn create_default_user() -> io::Result<()> {
     // `userdel` can leave the group behind, and `--user-group` refuses one that exists.
     let has_group =
         programs::command("getent").args(["group", DEFAULT_USER]).output()?.status.success();
+
     let mut command = programs::command("useradd");
     command
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .args(["--system", "--no-log-init", "--no-create-home", "--home-dir", "/nonexistent"])
         .args(["--shell", "/usr/sbin/nologin"])
         .args(if has_group { &["--gid", DEFAULT_USER][..] } else { &["--user-group"] });
+
     let why = match command.arg(DEFAULT_USER).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),

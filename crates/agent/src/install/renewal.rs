@@ -46,21 +46,25 @@ pub fn files(issuer: &KubeadmIssuerSpec) -> [(&'static str, String); 3] {
          [Service]\nType=oneshot\n{}",
         CERTIFICATES.map(line).concat()
     );
+
     let configuration = format!(
         "# Written by `quorate install`, for quorate-renew.service.\napiVersion: kubeadm.k8s.io/v1beta4\n\
          kind: ClusterConfiguration\ncertificatesDir: {}\n",
         serde_json::json!(issuer.directory())
     );
+
     [(CONFIGURATION_FILE, configuration), (SERVICE_FILE, service), (TIMER_FILE, TIMER_TEXT.into())]
 }
 
 /// kubeadm on the PATH, unless systemd would split or expand its path. systemd itself searches only /usr.
 pub fn find_kubeadm() -> Option<PathBuf> {
-    let is_plain = |it: char| it.is_alphanumeric() || "/._-".contains(it);
-    let is_usable =
-        |it: &Path| it.is_absolute() && it.to_str().is_some_and(|it| it.chars().all(is_plain));
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+    let is_usable = |path: &Path| {
+        path.is_absolute() && path.to_str().is_some_and(|text| text.chars().all(is_plain))
+    };
+
     let dirs = quorate_io::programs::search_path()?;
     std::env::split_paths(&dirs)
-        .map(|it| it.join("kubeadm"))
-        .find(|it| is_usable(it) && it.is_file())
+        .map(|dir| dir.join("kubeadm"))
+        .find(|path| is_usable(path) && path.is_file())
 }

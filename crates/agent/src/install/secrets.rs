@@ -18,17 +18,15 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 pub async fn check_secrets(spec: &ClusterSpec) -> Vec<Finding> {
     let passwords = spec.auth.iter().flat_map(find_password_problems);
     let mut findings: Vec<_> =
-        passwords.map(|it| Finding::Error(format!("spec.auth: {it}"))).collect();
+        passwords.map(|problem| Finding::Error(format!("spec.auth: {problem}"))).collect();
     let Some(backup) = spec.succeeding(None).backup else { return findings };
 
     // A listing needs no key, and that may not be installed yet.
     let backup = &BackupSpec { encryption: None, ..backup };
     // A store that is down must not keep a host from being repaired.
-    findings.extend(
-        find_store_problem(backup)
-            .await
-            .map(|it| Finding::Warning(format!("spec.backup.store: {it}"))),
-    );
+    if let Some(problem) = find_store_problem(backup).await {
+        findings.push(Finding::Warning(format!("spec.backup.store: {problem}")));
+    }
     findings
 }
 
@@ -39,6 +37,7 @@ async fn find_store_problem(backup: &BackupSpec) -> Option<String> {
         .args(["backup", "list", "--timeline=0"])
         .envs(CommandLine::backup_job(backup, "", None).env)
         .envs([Caller::new("list", Naming::Hosts).to_variable()]);
+
     match tokio::time::timeout(STORE_TIMEOUT, command.kill_on_drop(true).output()).await {
         Ok(output) => error_in_output(&String::from_utf8_lossy(&output.ok()?.stderr)),
         Err(_) => Some("it does not answer; check its endpoint and the firewalls".to_owned()),

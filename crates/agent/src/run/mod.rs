@@ -1,7 +1,7 @@
 //! The loop of `quorate up`: follows the cluster file, takes one turn after the other, and emits an
 //! [`Event`] for all that a person should know. It prints nothing itself.
 //!
-//! Each platform supplies an [`Agent`] with what differs.
+//! What differs between one machine, a host and external members is behind the trait [`Agent`].
 
 mod event;
 mod monitor;
@@ -45,7 +45,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// Writing what other commands read of this `up`.
 const STATE_FILES: Work = Work("state files");
 
-/// What a platform does in the loop. A signal may interrupt any method but `stop`, which is safe because
+/// What one kind of agent does in the loop. A signal may interrupt any method but `stop`, which is safe because
 /// the next `up` observes the cluster again.
 #[allow(async_fn_in_trait, reason = "the loop runs on one thread")]
 pub trait Agent {
@@ -55,6 +55,10 @@ pub trait Agent {
     const DESPITE_FAILURE: &str = "members are still repaired";
 
     /// Checks new content of the cluster file, and follows it from now on.
+    ///
+    /// # Errors
+    ///
+    /// Why the content is not followed. Unless that is bad input, the same content is tried again.
     async fn accept_file(
         &mut self,
         run: &mut Run<'_>,
@@ -65,7 +69,12 @@ pub trait Agent {
     /// Learns why the present cluster file cannot be followed.
     fn refuse_file(&mut self, _why: &str) {}
 
-    /// Takes one turn. Bad input and an address in use end the loop, and other errors do not.
+    /// Takes one turn.
+    ///
+    /// # Errors
+    ///
+    /// Why no turn could be taken. Bad input and an address in use end the loop, and other errors
+    /// do not.
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError>;
 
     /// What the agent knows of its own work.
@@ -78,6 +87,10 @@ pub trait Agent {
     fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration;
 
     /// Ends after a signal.
+    ///
+    /// # Errors
+    ///
+    /// What the agent has to stop could not be stopped.
     async fn stop(&mut self, run: &mut Run<'_>, signals: StopSignals) -> Result<End, RunError>;
 }
 
@@ -100,7 +113,12 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// `file` is the path of the cluster file, and the content that was read of it.
+    /// A run that has taken no turn yet. `file` is the path of the cluster file, and the content that
+    /// was read of it.
+    ///
+    /// # Errors
+    ///
+    /// The metrics cannot be registered.
     pub fn new(
         cluster: &str,
         home: &ClusterHome,
@@ -111,9 +129,10 @@ impl<'a> Run<'a> {
     ) -> Result<Self, RunError> {
         let invocation = UpInvocation {
             folder: std::env::current_dir().ok(),
-            file: file.as_ref().map(|it| cluster_file::canonical_file_path(it.0)),
+            file: file.as_ref().map(|(path, _)| cluster_file::canonical_file_path(path)),
             engine: upstream_etcd.map(Path::to_owned),
         };
+
         Ok(Run {
             monitor: Monitor::new(cluster, home, invocation, metrics_address)?,
             file_watcher: file.map(|(path, bytes)| ClusterFileWatcher::new(path, bytes)),
@@ -127,6 +146,10 @@ impl<'a> Run<'a> {
     }
 
     /// Takes one turn after the other until a signal arrives or the home is lost.
+    ///
+    /// # Errors
+    ///
+    /// A turn has found bad input or an address in use, or [`Agent::stop`] has failed.
     pub async fn run(
         &mut self,
         agent: &mut impl Agent,
@@ -148,16 +171,20 @@ impl<'a> Run<'a> {
             {
                 return Ok(end);
             }
+
             // The address of a host may come late in a boot, which must not keep its node off.
             if let Err(BadInput(why)) = self.monitor.serve() {
                 (self.emit)(Event::MetricsNotServed(&why));
             }
+
             let begun = Clock.monotonic();
             let result = agent.take_turn(self).await;
-            self.monitor.count_turn(begun, !result.as_ref().is_ok_and(|it| it.failures.is_empty()));
+            let has_succeeded = result.as_ref().is_ok_and(|turn| turn.failures.is_empty());
+            self.monitor.count_turn(begun, !has_succeeded);
             if let Some(end) = self.find_lost_home() {
                 return Ok(end);
             }
+
             let pause = match result {
                 Ok(turn) => {
                     self.announce_failures(&turn.failures, A::DESPITE_FAILURE);
@@ -174,6 +201,7 @@ impl<'a> Run<'a> {
                     IDLE_PAUSE
                 }
             };
+
             if std::mem::take(&mut self.owes_file_problem)
                 && let Some(why) = &self.file_problem
             {
@@ -205,6 +233,7 @@ impl<'a> Run<'a> {
         let state = agent.own_state();
         state.failures.note(Work::OBSERVATION, Err::<(), _>(error));
         state.failures.take_recent();
+
         if state.failures.lasting(Work::OBSERVATION).is_some() {
             self.monitor.fail_observation(state.failures);
             // The disk that cannot be read may not be writable either. The metrics and the log remain.
@@ -225,8 +254,10 @@ impl<'a> Run<'a> {
     /// If the home was deleted or replaced, another `up` may manage the directory that is there now,
     /// so this one must not change anything any more.
     pub fn find_lost_home(&self) -> Option<End> {
-        let error = self.home.check_lock().err();
-        error.filter(|it| matches!(it, ClusterHomeError::Lost { .. })).map(End::HomeLost)
+        match self.home.check_lock() {
+            Err(error @ ClusterHomeError::Lost { .. }) => Some(End::HomeLost(error)),
+            _ => None,
+        }
     }
 
     /// Gives a changed cluster file to the agent. If the new content is refused, the previous
@@ -253,6 +284,7 @@ impl<'a> Run<'a> {
                 with_causes(&error)
             }
         };
+
         agent.refuse_file(&why);
         self.set_file_problem(Some(why));
         None
@@ -270,6 +302,10 @@ impl<'a> Run<'a> {
     }
 
     /// Opens the port for the metrics, unless it is open or there is none.
+    ///
+    /// # Errors
+    ///
+    /// The address of `--metrics-listen` cannot be listened on.
     pub fn serve_metrics(&mut self) -> Result<(), BadInput> {
         self.monitor.serve()
     }
@@ -285,6 +321,10 @@ impl<'a> Run<'a> {
     }
 
     /// Writes `up.json`, if its content has changed. There is no `turn` during the start.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be written, the home is lost, or this process cannot be identified.
     pub fn write_state(
         &mut self,
         turn: Option<&Turn>,
@@ -303,10 +343,12 @@ impl<'a> Run<'a> {
     ) {
         self.monitor.record(turn, spec, state);
         (self.emit)(Event::Turn { turn, spec, statuses });
+
         let report = &turn.report;
         // Whoever has just saved a file waits for the answer.
-        let is_urgent =
-            |it: &Problem| it.kind == ProblemKind::SpecRefused || keeps_own_node_off(turn, it);
+        let is_urgent = |problem: &Problem| {
+            problem.kind == ProblemKind::SpecRefused || keeps_own_node_off(turn, problem)
+        };
         for problem in self.problems.take_new(&report.problems, is_urgent, turn.seen.now) {
             self.owes_file_problem &=
                 problem.kind != ProblemKind::SpecRefused || is_of_other_host(turn, problem);
@@ -314,6 +356,7 @@ impl<'a> Run<'a> {
                 (self.emit)(Event::Problem(problem.render(&report.platform)));
             }
         }
+
         let is_whole =
             report.has_quorum == Some(true) && report.counts.healthy == report.counts.voters;
         if self.problems.take_all_clear(is_whole) {
@@ -342,7 +385,7 @@ fn keeps_own_node_off(turn: &Turn, problem: &Problem) -> bool {
         return false;
     };
     !is_of_other_host(turn, problem)
-        && turn.seen.nodes.get(node).is_some_and(|it| it.process == Process::Stopped)
+        && turn.seen.nodes.get(node).is_some_and(|node| node.process == Process::Stopped)
 }
 
 /// How long to wait between this turn and the next one.
@@ -367,11 +410,14 @@ pub fn write_home_hint(
     wanted: &Wanted,
     found: OnFinding<'_>,
 ) {
-    let urls = wanted.nodes.values().filter(|_| !needs_ports).map(|it| it.peer_url.clone());
-    let (dir, cluster) = (home.dir().to_owned(), wanted.name.clone());
-    let written =
-        home_hints::write_hint(&HomeHint { home: dir, cluster, peer_urls: urls.collect() });
-    if let Err(error) = written {
+    let peer_urls = if needs_ports {
+        Vec::new()
+    } else {
+        wanted.nodes.values().map(|node| node.peer_url.clone()).collect()
+    };
+    let hint = HomeHint { home: home.dir().to_owned(), cluster: wanted.name.clone(), peer_urls };
+
+    if let Err(error) = home_hints::write_hint(&hint) {
         let what = "from other folders this home is found with --home only";
         found(Finding::Warning(format!("{what}: {}", with_causes(&error))));
     }

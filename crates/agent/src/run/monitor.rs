@@ -60,7 +60,7 @@ impl Monitor {
         address: Option<SocketAddr>,
     ) -> Result<Self, RunError> {
         Ok(Monitor {
-            metrics: Arc::new(Metrics::new().map_err(|it| RunError::Other(it.into()))?),
+            metrics: Arc::new(Metrics::new().map_err(|error| RunError::Other(error.into()))?),
             invocation,
             last_state: None,
             cluster: cluster.to_owned(),
@@ -76,9 +76,10 @@ impl Monitor {
     /// Opens the port for the metrics, unless it is open or there is none.
     pub(super) fn serve(&mut self) -> Result<(), BadInput> {
         let Some(address) = self.address else { return Ok(()) };
-        let listener =
-            listen(address).map_err(|it| BadInput(format!("--metrics-listen: {}", it.detail)))?;
+        let listener = listen(address)
+            .map_err(|refusal| BadInput(format!("--metrics-listen: {}", refusal.detail)))?;
         self.address = None;
+
         let metrics = Arc::clone(&self.metrics);
         tokio::spawn(serve_pages(listener, move |request| {
             std::future::ready(if request.uri().path() == METRICS_PATH {
@@ -106,42 +107,46 @@ impl Monitor {
         own: &OwnState<'_>,
     ) -> Result<(), RunError> {
         let last = self.last_state.as_ref();
-        let blocked_reason = match turn.map(|it| &it.step) {
+        let blocked_reason = match turn.map(|turn| &turn.step) {
             Some(Step::Blocked { why }) => Some(why.reason().to_owned()),
             _ => None,
         };
-        let platform = turn.map(|it| it.report.platform.clone()).unwrap_or_default();
+
+        let platform = turn.map(|turn| turn.report.platform.clone()).unwrap_or_default();
         let mut own_problems: Vec<_> =
-            own.failures.problems().iter().map(|it| it.render(&platform)).collect();
+            own.failures.problems().iter().map(|problem| problem.render(&platform)).collect();
         let without_turn = if own_problems.is_empty() { "starting" } else { "observe the cluster" };
         // Commands do not read the cluster file, so they learn from here what it lacks.
         let reported = turn.iter().flat_map(|turn| &turn.report.problems);
         let kept = reported.filter(|problem| problem.kind == ProblemKind::SectionKept);
         own_problems.extend(kept.map(|problem| problem.render(&platform)));
+
         let mut state = UpState {
-            process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
+            process: last.map_or_else(ProcessRef::current, |last| Ok(last.process))?,
             step: turn.map_or_else(
                 || without_turn.to_owned(),
-                |it| it.step.describe(&it.report.platform),
+                |turn| turn.step.describe(&turn.report.platform),
             ),
-            since: last.map(|it| it.since).unwrap_or_default(),
+            since: last.map(|last| last.since).unwrap_or_default(),
             spec_problem: spec_problem.map(str::to_owned),
             unreported_exits: own.unreported_exits.clone(),
             is_outage_lasting: own.is_outage_lasting,
-            has_quorum: turn.is_some_and(|it| it.report.has_quorum == Some(true)),
+            has_quorum: turn.is_some_and(|turn| turn.report.has_quorum == Some(true)),
             is_blocked: blocked_reason.is_some(),
             blocked_reason,
-            obstacle: turn.and_then(|it| {
-                let obstacle = it.report.problems.iter().find(|it| it.kind.is_obstacle())?;
-                Some(obstacle.render(&it.report.platform))
+            obstacle: turn.and_then(|turn| {
+                let obstacle =
+                    turn.report.problems.iter().find(|problem| problem.kind.is_obstacle())?;
+                Some(obstacle.render(&turn.report.platform))
             }),
-            away_since: turn.map(|it| away_since(it, last)).unwrap_or_default(),
-            slow_disks: turn.map(|it| it.seen.upkeep.slow_disks.clone()).unwrap_or_default(),
+            away_since: turn.map(|turn| away_since(turn, last)).unwrap_or_default(),
+            slow_disks: turn.map(|turn| turn.seen.upkeep.slow_disks.clone()).unwrap_or_default(),
             invocation: self.invocation.clone(),
             own_problems,
             is_retention_beside_kubernetes: turn
-                .is_some_and(|it| it.seen.upkeep.compaction.is_retention_beside_kubernetes),
+                .is_some_and(|turn| turn.seen.upkeep.compaction.is_retention_beside_kubernetes),
         };
+
         if last != Some(&state) {
             state.since = Clock.now();
             self.home.write_up_state(&state)?;
@@ -152,17 +157,20 @@ impl Monitor {
 
     pub(super) fn record(&mut self, turn: &Turn, spec: &ClusterSpec, own: &OwnState<'_>) {
         let is_idle = matches!(turn.report.step, Step::Done | Step::Blocked { .. });
-        self.operation_since = self.operation_since.or(Some(Clock.now())).filter(|_| !is_idle);
+        let since = self.operation_since.unwrap_or(Clock.now());
+        self.operation_since = if is_idle { None } else { Some(since) };
         let facts = PlatformFacts {
             operation_since: self.operation_since,
-            deadlines: spec.backup.as_ref().and_then(|it| own.backup_job.deadlines(it)),
+            deadlines: spec.backup.as_ref().and_then(|backup| own.backup_job.deadlines(backup)),
             api_writes: None,
         };
         self.metrics.update_cluster(&self.cluster, turn, &facts);
+
         if self.steps.add(turn, Clock.now()) {
             // A full disk is reported for `up.json`, and the next step writes this one too.
             let _ = self.home.write_status(Some(&self.steps));
         }
+
         let now = Clock.now();
         // While `up.json` cannot be written, the missing mark is all that tells a command of a problem.
         let is_hidden = own.failures.lasting(STATE_FILES).is_some()
@@ -180,7 +188,7 @@ impl Monitor {
 /// first, so that `up.json` does not change with every turn.
 fn away_since(turn: &Turn, last: Option<&UpState>) -> BTreeMap<NodeName, Timestamp> {
     let times = turn.report.away_since.iter().map(|(node, since)| {
-        let written = last.and_then(|it| it.away_since.get(node)).copied();
+        let written = last.and_then(|last| last.away_since.get(node)).copied();
         let at = Timestamp(Clock.now().0.saturating_sub(turn.seen.now.since(*since)));
         (node.clone(), written.unwrap_or(at))
     });

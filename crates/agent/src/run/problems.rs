@@ -36,17 +36,21 @@ impl ProblemWatch {
         is_urgent: impl Fn(&Problem) -> bool,
         now: Timestamp,
     ) -> Vec<&'a Problem> {
-        let (earlier, mut new) = (std::mem::take(&mut self.present), Vec::new());
+        let earlier = std::mem::take(&mut self.present);
+        let mut new = Vec::new();
         for problem in problems {
             let key = (problem.kind, problem.node.clone());
-            let since = earlier.get(&key).map_or(now, |it| it.since);
+            let former = earlier.get(&key);
+            let since = former.map_or(now, |sighting| sighting.since);
             let is_known =
-                earlier.get(&key).is_some_and(|it| it.announced.contains(&problem.cause));
+                former.is_some_and(|sighting| sighting.announced.contains(&problem.cause));
+
             // A consequence must not be announced before its cause.
             let is_outage =
                 problem.kind.is_outage() || problem.caused_by.is_some_and(ProblemKind::is_outage);
             let dwell_ms = if is_outage { OUTAGE_DWELL_MS } else { DWELL_MS };
             let is_new = !is_known && (is_urgent(problem) || now.since(since) >= dwell_ms);
+
             let sighting =
                 self.present.entry(key).or_insert(Sighting { since, announced: BTreeSet::new() });
             if is_known || is_new {
@@ -57,6 +61,7 @@ impl ProblemWatch {
                 new.push(problem);
             }
         }
+
         self.owes_all_clear |= !new.is_empty();
         new
     }
@@ -82,6 +87,7 @@ mod tests {
             ..Problem::new(ProblemKind::BackupFailing, "backups")
         };
         let crash = Problem::new(ProblemKind::MemberCrashed, "crash");
+
         let story: &[(u64, &[&Problem], bool, &[&str])] = &[
             // An election is no news, and neither is its end.
             (0, &[&outage], false, &[]),
@@ -101,11 +107,12 @@ mod tests {
             (26_000, &[&crash], true, &["crash"]),
             (26_100, &[], true, &["all clear"]),
         ];
+
         let mut watch = ProblemWatch::default();
         for (at, problems, is_whole, expected) in story {
             let problems: Vec<_> = problems.iter().copied().cloned().collect();
-            let new = watch.take_new(&problems, |it| *it == crash, Timestamp(*at));
-            let mut told: Vec<_> = new.iter().map(|it| it.cause.as_str()).collect();
+            let new = watch.take_new(&problems, |problem| *problem == crash, Timestamp(*at));
+            let mut told: Vec<_> = new.iter().map(|problem| problem.cause.as_str()).collect();
             told.extend(watch.take_all_clear(*is_whole).then_some("all clear"));
             assert_eq!(told, *expected, "at {at} ms");
         }

@@ -10,7 +10,7 @@ use crate::cli::prelude::*;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
-#[command(mut_arg("output", |it| it.help("The output format of what is left")))]
+#[command(mut_arg("output", |arg| arg.help("The output format of what is left")))]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(in crate::cli) struct ChoiceArgs {
     /// Recover from the data of this node
@@ -62,9 +62,10 @@ impl ChoiceArgs {
         }
         let backup =
             self.from_backup.then_some(RecoverySource::Backup { at, timeline: self.timeline });
+
         Wish {
-            source: self.from.as_deref().map(|it| RecoverySource::Node(it.into())).or(backup),
-            lost: self.lost.iter().map(|it| NodeName::from(it.trim())).collect(),
+            source: self.from.as_deref().map(|node| RecoverySource::Node(node.into())).or(backup),
+            lost: self.lost.iter().map(|node| NodeName::from(node.trim())).collect(),
             salvage: self.salvage,
             ends_standby: self.end_standby,
             is_successor_lost: self.successor_lost,
@@ -91,18 +92,19 @@ pub(in crate::cli) fn describe_loss(choice: &RecoveryChoice) -> String {
 
 /// What each node has, with a gap after it. Without nodes, there are no lines.
 pub(in crate::cli) fn node_table(nodes: &[NodeRemains]) -> Vec<String> {
-    let rows = nodes.iter().map(|it| {
-        let address = it.host.as_ref().map_or("", |it| &it.address);
-        let is_log_intact = it.store_damaged && it.log_end.is_some();
+    let rows = nodes.iter().map(|remains| {
+        let address = remains.host.as_ref().map_or("", |host| &host.address);
+        let is_log_intact = remains.store_damaged && remains.log_end.is_some();
         [
-            it.node.to_string(),
-            format!("{address}{}", if it.is_on_this_host() { " (this host)" } else { "" }),
-            or_dash(it.log_end.map(|it| it.term)),
-            or_dash(it.log_end.map(|it| it.index)),
-            if is_log_intact { "log intact, store damaged" } else { &it.data }.to_owned(),
+            remains.node.to_string(),
+            format!("{address}{}", if remains.is_on_this_host() { " (this host)" } else { "" }),
+            or_dash(remains.log_end.map(|end| end.term)),
+            or_dash(remains.log_end.map(|end| end.index)),
+            if is_log_intact { "log intact, store damaged" } else { &remains.data }.to_owned(),
         ]
     });
-    let host = if nodes.iter().any(|it| it.host.is_some()) { "HOST" } else { "" };
+
+    let host = if nodes.iter().any(|remains| remains.host.is_some()) { "HOST" } else { "" };
     let lines = table(["NODE", host, "LAST TERM", "LAST INDEX", "DATA"], rows);
     if nodes.is_empty() { Vec::new() } else { [lines, vec![String::new()]].concat() }
 }
@@ -128,16 +130,20 @@ mod tests {
         };
         let nodes = [node("a", Some(LogEnd { term: 2, index: 90 })), node("b", None)];
         let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();
+
         let from_backup = "--from-backup --lost b";
         for (backup_index, expected) in [
             (Some(90), &["--from a --lost b", from_backup][..]),
             (Some(91), &[from_backup]),
             (None, &["--from a --lost b,backup", from_backup]),
         ] {
-            let (backup, engine) = (BackupStatus::default(), ClusterSpec::default().engine());
+            let backup = BackupStatus::default();
+            let engine = ClusterSpec::default().engine();
             let ways = describe_ways(&nodes, Some(&backup), backup_index, engine, "run", "list");
-            let options: Vec<_> = ways.lines().filter_map(|it| it.strip_prefix("  run ")).collect();
+            let options: Vec<_> =
+                ways.lines().filter_map(|line| line.strip_prefix("  run ")).collect();
             assert_eq!(options, expected);
+
             for options in options {
                 let parser =
                     ChoiceArgs::augment_args(clap::Command::new("run").no_binary_name(true));

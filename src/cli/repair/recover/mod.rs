@@ -44,7 +44,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(Args { mut choice, join, keep_revision, home }: Args) -> Result<ExitCode> {
-    (choice.join, choice.keep_revision) = (join, keep_revision);
+    choice.join = join;
+    choice.keep_revision = keep_revision;
     choice.run_on(HomeSelector { dir: home, file: None })
 }
 
@@ -61,6 +62,7 @@ impl ClusterCommand for ChoiceArgs {
                 return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
             }
         };
+
         print_lines(node_table(&proposal.nodes).into_iter().chain(proposal.loss));
         ask(cluster, proposal.confirmation, self.yes)?;
         Box::pin(proposal.recovery.carry_out()).await?;
@@ -69,7 +71,9 @@ impl ClusterCommand for ChoiceArgs {
 }
 
 fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> Result<()> {
-    let (name, whereabouts) = (cluster.name().unwrap_or_default(), cluster.whereabouts());
+    let name = cluster.name().unwrap_or_default();
+    let whereabouts = cluster.whereabouts();
+
     let question = match confirmation {
         Confirmation::Name(choice) => {
             let loss = describe_loss(&choice);

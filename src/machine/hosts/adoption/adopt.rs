@@ -36,7 +36,7 @@ impl HostAgent {
     /// Why this host is not ready to adopt the cluster of its file.
     pub(in crate::machine::hosts) fn adoption_veto(&self) -> Option<String> {
         let check = self.adoption_check.as_ref();
-        match check.filter(|it| it.file_text == self.observer.host.file.text) {
+        match check.filter(|check| check.file_text == self.observer.host.file.text) {
             Some(check) => check.refusal.clone(),
             None => Some("its agent is looking at its etcd".to_owned()),
         }
@@ -46,13 +46,15 @@ impl HostAgent {
     pub(in crate::machine::hosts) async fn look_for_etcd_to_adopt(
         &mut self,
     ) -> Result<(), HostError> {
-        let (spec, now) = (self.observer.spec(), Clock.steady_now());
+        let spec = self.observer.spec();
+        let now = Clock.steady_now();
         if spec.adopted_cluster.is_none()
             || self.observer.record.founding.is_some()
-            || self.adoption_check.as_ref().is_some_and(|it| it.is_recent(spec, now))
+            || self.adoption_check.as_ref().is_some_and(|check| check.is_recent(spec, now))
         {
             return Ok(());
         }
+
         let homes = self.observer.source.lock().nodes.homes();
         let mut refusal = homes.is_empty().then(|| "it has no node yet".to_owned());
         for (node, home) in homes {
@@ -60,12 +62,15 @@ impl HostAgent {
             match self.find_etcd(spec, &node).await {
                 Err(why) => refusal = Some(why),
                 Ok(found) => {
-                    if recorded.is_none_or(|it| it.state == ServiceState::Found && it != found) {
+                    if recorded.is_none_or(|recorded| {
+                        recorded.state == ServiceState::Found && recorded != found
+                    }) {
                         home.write_service(&found)?;
                     }
                 }
             }
         }
+
         let file_text = spec.text.clone();
         self.adoption_check = Some(AdoptionCheck { file_text, checked_at: now, refusal });
         Ok(())
@@ -73,14 +78,14 @@ impl HostAgent {
 
     async fn find_etcd(&self, spec: &HostSpec, node: &NodeName) -> Result<Service, String> {
         let wanted = spec.wanted.nodes.get(node).ok_or_else(|| format!("the file lacks {node}"))?;
-        let etcd = RunningEtcd::find_at(wanted, spec.given.root_password_file())
-            .await?
-            .ok_or_else(|| {
-                format!(
-                    "no etcd listens at {}; start the member that is to be adopted",
-                    wanted.peer_url
-                )
-            })?;
+        let found = RunningEtcd::find_at(wanted, spec.given.root_password_file()).await?;
+        let Some(etcd) = found else {
+            return Err(format!(
+                "no etcd listens at {}; start the member that is to be adopted",
+                wanted.peer_url
+            ));
+        };
+
         etcd.check_adoption(spec, node, &self.options.engine).await?;
         Ok(etcd.service)
     }
@@ -91,6 +96,7 @@ impl HostAgent {
         let Some(founding) = self.observer.record.founding.clone() else { return Ok(()) };
         let is_releasing = self.observer.spec().is_releasing;
         let homes = self.observer.source.lock().nodes.homes();
+
         for (node, home) in homes {
             let Some(service) = home.read_service()? else { continue };
             match (service.state, is_releasing) {
@@ -115,11 +121,13 @@ impl HostAgent {
         node: &NodeName,
         recorded: Service,
     ) -> Result<Service, HostError> {
-        let (spec, now) = (self.observer.spec(), Clock.steady_now());
-        let last = self.adoption_check.as_ref().filter(|it| it.is_recent(spec, now));
-        if let Some(why) = last.and_then(|it| it.refusal.clone()) {
+        let spec = self.observer.spec();
+        let now = Clock.steady_now();
+        let last = self.adoption_check.as_ref().filter(|check| check.is_recent(spec, now));
+        if let Some(why) = last.and_then(|check| check.refusal.clone()) {
             return Err(HostError::Refused(why));
         }
+
         let read = async {
             let Some(wanted) = spec.wanted.nodes.get(node) else { return Ok(recorded) };
             let client = self.local.client.clone();
@@ -127,10 +135,11 @@ impl HostAgent {
                 return Ok(recorded);
             };
             etcd.check_restart(spec, node, &self.options.engine).await?;
+
             // A copy that the agent writes cannot be the source of that copy.
             for (name, value) in &mut etcd.service.reserved_settings {
-                if let Some(former) =
-                    recorded.reserved_settings.get(name).filter(|_| value.contains("/tls/members/"))
+                if let Some(former) = recorded.reserved_settings.get(name)
+                    && value.contains("/tls/members/")
                 {
                     value.clone_from(former);
                 }
@@ -138,7 +147,9 @@ impl HostAgent {
             Ok(Service { unit: etcd.service.unit.clone().or(recorded.unit), ..etcd.service })
         };
         let read: Result<_, String> = read.await;
-        let (file_text, refusal) = (spec.text.clone(), read.as_ref().err().cloned());
+
+        let file_text = spec.text.clone();
+        let refusal = read.as_ref().err().cloned();
         self.adoption_check = Some(AdoptionCheck { file_text, checked_at: now, refusal });
         read.map_err(HostError::Refused)
     }
@@ -156,6 +167,7 @@ impl HostAgent {
         if let Disk::Unknown(why) = home.disk() {
             return Err(HostError::Refused(why));
         }
+
         // Without intact data there is nothing to stamp, and the planner deals with what is there.
         if let Ok(Some(ids)) = read_ids(&data)
             && Some(ids.cluster) == founding.cluster
@@ -167,18 +179,22 @@ impl HostAgent {
             let text = render::print_env(&config)
                 .map_err(|source| LocalError::Config { path: home.config_env_path(), source })?;
             home.write_config_env(&text)?;
+
             let incarnation = Incarnation(getrandom::u64()?);
             let stamp = Stamp::new(ids.cluster, ids.member, incarnation, Some(founding.id));
             home.write_stamp_copy(&lock, &stamp, &config.initial_advertise_peer_urls)?;
             home.write_stamp(&lock, &stamp)?;
         }
         abort_if_requested("adopt", "stamped");
+
         if let Some(unit) = service.unit.clone() {
             tokio::task::spawn_blocking(move || block_unit(&unit)).await??;
         }
-        let unit = service.unit.as_ref().map(|it| format!(", and {it} no longer starts"));
+
+        let unit = service.unit.as_ref().map(|unit| format!(", and {unit} no longer starts"));
         home.write_service(&Service { state: ServiceState::Managed, ..service })?;
-        let (data, unit) = (data.display(), unit.unwrap_or_default());
+        let data = data.display();
+        let unit = unit.unwrap_or_default();
         self.events.push(format!("{node} is adopted: its data stays in {data}{unit}"));
         Ok(())
     }

@@ -23,37 +23,44 @@ const PEER_SETTINGS: [&str; 3] = ["peer-cert-file", "peer-key-file", "peer-trust
 type Settings = BTreeMap<String, String>;
 
 pub(super) fn is_set(settings: &Settings, name: &str) -> bool {
-    settings.get(name).is_some_and(|it| !it.is_empty() && it != "false")
+    settings.get(name).is_some_and(|value| !value.is_empty() && value != "false")
 }
 
 /// The stage of a running etcd. The error continues a sentence about it.
 pub(super) fn stage_of(config: &NodeConfig) -> Result<TlsStage, String> {
-    let (settings, is_https) = (&config.extra, |url: &String| url.starts_with("https://"));
+    let settings = &config.extra;
+    let is_https = |url: &String| url.starts_with("https://");
     let has_peer_tls = config.listen_peer_urls.iter().any(is_https);
     let listeners = &config.listen_client_urls;
+    let also_has_tls = |url: &String| !is_https(url) && listeners.contains(&with_scheme(url, true));
     let client = if config.advertise_client_urls.iter().any(is_https) {
         TlsMode::Required
-    } else if listeners.iter().any(|it| !is_https(it) && listeners.contains(&with_scheme(it, true)))
-    {
+    } else if listeners.iter().any(also_has_tls) {
         TlsMode::Preferred
     } else {
         TlsMode::Disabled
     };
-    let needed = PEER_SETTINGS.iter().filter(|_| has_peer_tls);
-    let mut needed =
-        needed.chain(CLIENT_SETTINGS[..2].iter().filter(|_| client != TlsMode::Disabled));
-    if let Some(name) = needed.find(|it| !is_set(settings, it)) {
+
+    let mut needed = Vec::new();
+    if has_peer_tls {
+        needed.extend(PEER_SETTINGS);
+    }
+    if client != TlsMode::Disabled {
+        needed.extend(&CLIENT_SETTINGS[..2]);
+    }
+    if let Some(name) = needed.iter().find(|name| !is_set(settings, name)) {
         return Err(format!(
             "has TLS without {name}; give it certificates of a CA, and restart it"
         ));
     }
     if let Some(name) =
-        ["client-cert-file", "peer-client-cert-file"].iter().find(|it| is_set(settings, it))
+        ["client-cert-file", "peer-client-cert-file"].iter().find(|name| is_set(settings, name))
     {
         return Err(format!(
             "has {name}; give it one certificate for both ends of a connection, and restart it"
         ));
     }
+
     let peer = if has_peer_tls { TlsMode::Required } else { TlsMode::Disabled };
     // etcd requires a certificate as soon as it has a CA, also without `client-cert-auth`.
     let stage = TlsStage::new(peer, client, is_set(settings, "trusted-ca-file"));
@@ -63,10 +70,11 @@ pub(super) fn stage_of(config: &NodeConfig) -> Result<TlsStage, String> {
 /// Whom an etcd with these settings takes for a peer.
 pub(in crate::machine::hosts) fn peer_rules(settings: &Settings) -> PeerRules {
     let list = |name| {
-        let items = settings.get(name).into_iter().flat_map(|it: &String| it.split(','));
-        items.filter(|it| !it.is_empty()).map(str::to_owned).collect()
+        let items = settings.get(name).into_iter().flat_map(|value: &String| value.split(','));
+        items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
     let skips = |prefix| is_set(settings, &format!("{prefix}peer-skip-client-san-verification"));
+
     PeerRules {
         common_names: list("peer-cert-allowed-cn"),
         hosts: list("peer-cert-allowed-hostname"),
@@ -79,7 +87,7 @@ pub(super) fn resolve_paths(settings: &mut Settings, working_dir: &Path) {
     for name in
         CLIENT_SETTINGS.into_iter().chain(PEER_SETTINGS).chain(["client-crl-file", "peer-crl-file"])
     {
-        if let Some(path) = settings.get_mut(name).filter(|it| !it.is_empty()) {
+        if let Some(path) = settings.get_mut(name).filter(|path| !path.is_empty()) {
             *path = working_dir.join(&path).to_string_lossy().into_owned();
         }
     }
@@ -87,20 +95,24 @@ pub(super) fn resolve_paths(settings: &mut Settings, working_dir: &Path) {
 
 /// The certificate, key and CA of a purpose. A file that nobody has named is that of the next best purpose.
 fn find_files(settings: &Settings, purpose: &Purpose) -> [PathBuf; 3] {
-    let (server, peer) = (("server", Some(CLIENT_SETTINGS)), ("peer", Some(PEER_SETTINGS)));
+    let server = ("server", Some(CLIENT_SETTINGS));
+    let peer = ("peer", Some(PEER_SETTINGS));
     let sources = match purpose {
         Purpose::Server => &[server, peer][..],
         Purpose::Peer => &[peer, server],
         // A peer's certificate is always valid for a client, and a server's need not be.
         _ => &[("root", None), peer, server],
     };
+
     std::array::from_fn(|file| {
         let replacement = |dir| Path::new(OVERRIDE_DIR).join(dir).join(FILES[file]);
         let named = sources.iter().find_map(|(dir, names)| {
-            let given = Some(replacement(dir)).filter(|it| !matches!(it.try_exists(), Ok(false)));
+            let given =
+                Some(replacement(dir)).filter(|path| !matches!(path.try_exists(), Ok(false)));
             given.or_else(|| settings.get((*names)?[file]).map(PathBuf::from))
         });
-        named.unwrap_or_else(|| replacement(&sources[0].0))
+        let (best_dir, _) = &sources[0];
+        named.unwrap_or_else(|| replacement(best_dir))
     })
 }
 
@@ -111,13 +123,15 @@ pub(in crate::machine::hosts) fn read_adopted(
     stages: &[TlsStage],
 ) -> Result<Issuer, CertificateError> {
     let purposes = [
-        (Purpose::Server, stages.iter().any(|it| it.client != TlsMode::Disabled)),
-        (Purpose::Peer, stages.iter().any(|it| it.peer != TlsMode::Disabled)),
-        (Purpose::Root, stages.iter().any(|it| it.client_certificates)),
+        (Purpose::Server, stages.iter().any(|stage| stage.client != TlsMode::Disabled)),
+        (Purpose::Peer, stages.iter().any(|stage| stage.peer != TlsMode::Disabled)),
+        (Purpose::Root, stages.iter().any(|stage| stage.client_certificates)),
     ];
+
     let mut given = BTreeMap::new();
-    for (purpose, _) in purposes.into_iter().filter(|it| it.1) {
-        let (paths, mut bundle) = (find_files(settings, &purpose), Bundle::default());
+    for (purpose, _) in purposes.into_iter().filter(|(_, is_needed)| *is_needed) {
+        let paths = find_files(settings, &purpose);
+        let mut bundle = Bundle::default();
         for ((name, what), path) in FILES.iter().zip(["certificate", "key", "CA"]).zip(&paths) {
             let missing = || {
                 CertificateError(format!(
@@ -129,19 +143,22 @@ pub(in crate::machine::hosts) fn read_adopted(
         }
         given.insert(purpose, (paths[0].display().to_string(), bundle));
     }
+
     // All ports get one list of CAs, so the CA of the clients would begin to vouch for peers.
-    let cas = |it: &Bundle| Bundles([(BundleName::Members, it.clone())].into()).ca_fingerprints();
+    let cas =
+        |bundle: &Bundle| Bundles([(BundleName::Members, bundle.clone())].into()).ca_fingerprints();
     if let Some((_, peer)) = given.get(&Purpose::Peer)
-        && let Some((other, _)) = given.iter().find(|(_, it)| cas(&it.1) != cas(peer))
+        && let Some((other, _)) = given.iter().find(|(_, (_, bundle))| cas(bundle) != cas(peer))
     {
-        let [[.., peers], [.., clients]] =
-            [&Purpose::Peer, other].map(|it| find_files(settings, it));
+        let [.., peers] = find_files(settings, &Purpose::Peer);
+        let [.., clients] = find_files(settings, other);
         return Err(CertificateError(format!(
             "{} and {} have different CAs, and Quorate trusts the same on all ports; if they have to differ, move with a standby",
             peers.display(),
             clients.display()
         )));
     }
+
     Ok(Issuer::Adopted(given))
 }
 
@@ -154,6 +171,7 @@ pub(super) fn root_connector(
     if !stage.uses_tls() {
         return Ok(Tls::default());
     }
+
     let issuer = read_adopted(settings, std::slice::from_ref(stage))?;
     let request = CertificateRequest {
         peer_rules: Some(PeerRules::default()),

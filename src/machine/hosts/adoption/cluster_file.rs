@@ -52,13 +52,15 @@ impl RunningEtcd {
     pub fn to_spec(&self, name: Option<String>) -> Result<EtcdCluster, String> {
         let mut nodes = to_nodes(&self.members)?;
         check_quota(&self.config)?;
-        let client_ports = nodes.first().and_then(|it| it.client_ports.clone());
-        let peer_port = nodes.first().and_then(|it| it.peer_port);
+
+        let client_ports = nodes.first().and_then(|node| node.client_ports.clone());
+        let peer_port = nodes.first().and_then(|node| node.peer_port);
         for node in &mut nodes {
-            node.client_ports.take_if(|it| Some(&*it) == client_ports.as_ref());
-            node.peer_port.take_if(|it| Some(*it) == peer_port);
+            node.client_ports.take_if(|ports| Some(&*ports) == client_ports.as_ref());
+            node.peer_port.take_if(|port| Some(*port) == peer_port);
         }
-        let own = self.members.members.iter().find(|it| it.id == self.member);
+
+        let own = self.members.members.iter().find(|member| member.id == self.member);
         let own = to_node(own.ok_or("the etcd here is not in its cluster's member list")?)?;
         let own_ports = own.client_ports.unwrap_or_default();
         let hosts = HostsSpec {
@@ -67,6 +69,7 @@ impl RunningEtcd {
             root_password_file: self.root_password_file.clone(),
             ..listeners::describe(&self.config, self.stage.client, &own.address, &own_ports)
         };
+
         let token = &self.config.initial_cluster_token;
         let name = name.unwrap_or_else(|| to_dns_label(token));
         let spec = ClusterSpec {
@@ -74,11 +77,12 @@ impl RunningEtcd {
             client_ports,
             peer_port,
             token: (*token != name).then(|| token.clone()),
-            options: Some(self.to_options()).filter(|it| *it != OptionsSpec::default()),
+            options: Some(self.to_options()).filter(|options| *options != OptionsSpec::default()),
             hosts: Some(hosts),
             tls: self.stage.uses_tls().then(|| to_tls_spec(&self.stage)),
             ..ClusterSpec::default()
         };
+
         let metadata = Metadata { name, namespace: None };
         Ok(EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec })
     }
@@ -109,7 +113,9 @@ impl RunningEtcd {
         engine: &Engine,
     ) -> Result<(), String> {
         let again = "write the file again with `quorate adopt`";
-        let (cluster, wanted) = (self.members.cluster, at_adoption(spec));
+        let cluster = self.members.cluster;
+        let wanted = at_adoption(spec);
+
         if spec.adopted_cluster != Some(cluster) {
             return Err(format!(
                 "spec.hosts.adopt: the etcd here is of cluster {cluster}; {again}"
@@ -127,11 +133,15 @@ impl RunningEtcd {
                  members alike, and {again}"
             ));
         }
+
         for member in &self.members.members {
             to_node(member)?;
-            let listed = wanted.nodes.iter().find(|(_, it)| {
-                member.peer_urls.contains(&it.peer_url)
-                    && it.client_urls.first().is_some_and(|url| member.client_urls.contains(url))
+            let listed = wanted.nodes.iter().find(|(_, candidate)| {
+                member.peer_urls.contains(&candidate.peer_url)
+                    && candidate
+                        .client_urls
+                        .first()
+                        .is_some_and(|url| member.client_urls.contains(url))
             });
             if listed.is_none_or(|(name, _)| (name == node) != (member.id == self.member)) {
                 let name = &member.name;
@@ -140,6 +150,7 @@ impl RunningEtcd {
                 ));
             }
         }
+
         if wanted.nodes.len() != self.members.members.len() {
             return Err(
                 "spec.nodes has more nodes than the cluster; add them after the adoption".into()
@@ -159,22 +170,26 @@ impl RunningEtcd {
         let rendered = node_config(&spec.wanted, &[], node, "").for_upstream(Some(self.version.1));
         let mut settings = spec.wanted.options.settings();
         settings.extend(rendered.extra);
-        if self.config.extra.get(ENABLE_V2).is_some_and(|it| it == "true") {
+        if self.config.extra.get(ENABLE_V2).is_some_and(|value| value == "true") {
             settings.entry(ENABLE_V2.to_owned()).or_default();
         }
-        let missing =
-            kept_settings(&self.config).into_iter().filter(|it| !settings.contains_key(&it.0));
-        let missing =
-            missing.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ");
+
+        let missing: Vec<_> = kept_settings(&self.config)
+            .into_iter()
+            .filter(|(name, _)| !settings.contains_key(name))
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        let missing = missing.join(", ");
         if !missing.is_empty() {
             return Err(format!(
                 "the etcd of {node} runs with {missing}, which the file lacks; add that to \
                  spec.options on all hosts, with the value that all members are to have"
             ));
         }
+
         let version = match engine {
             Engine::Upstream(path) => {
-                Some(EtcdBinary::new(path).await.map_err(|it| it.detail)?.version())
+                Some(EtcdBinary::new(path).await.map_err(|refusal| refusal.detail)?.version())
             }
             Engine::Embedded => None,
         };
@@ -191,9 +206,10 @@ impl RunningEtcd {
 
     /// The node of a spec that has the peer URL of this etcd.
     pub fn node_in<'a>(&self, spec: &'a HostSpec) -> Option<&'a NodeName> {
-        let own = self.members.members.iter().find(|it| it.id == self.member)?;
-        let is_own = |url: &str| own.peer_urls.iter().any(|it| split_url(it) == split_url(url));
-        spec.wanted.nodes.iter().find(|(_, it)| is_own(&it.peer_url)).map(|it| it.0)
+        let own = self.members.members.iter().find(|member| member.id == self.member)?;
+        let is_own =
+            |url: &str| own.peer_urls.iter().any(|own_url| split_url(own_url) == split_url(url));
+        spec.wanted.nodes.iter().find(|(_, node)| is_own(&node.peer_url)).map(|(name, _)| name)
     }
 
     /// One sentence for each thing that changes when this etcd is adopted as `node`.
@@ -202,8 +218,9 @@ impl RunningEtcd {
         if self.config.name != node.0 {
             lines.push(format!("the member {} will be called {node}", self.config.name));
         }
+
         let settings = spec.wanted.options.settings();
-        for (name, old) in self.config.extra.iter().filter(|it| !it.1.is_empty()) {
+        for (name, old) in self.config.extra.iter().filter(|(_, value)| !value.is_empty()) {
             if let Some(new) = settings.get(name).filter(|new| *new != old) {
                 lines.push(format!("{name} changes from {old} to {new}"));
             }
@@ -211,12 +228,13 @@ impl RunningEtcd {
         lines.extend(
             self.ignored_settings
                 .iter()
-                .map(|it| format!("{it} is left out, because this etcd ignores it")),
+                .map(|name| format!("{name} is left out, because this etcd ignores it")),
         );
         lines.extend(listeners::describe_changes(
             &self.config,
             &node_config(&at_adoption(spec), &[], node, ""),
         ));
+
         if let Some(unit) = &self.service.unit {
             lines.push(format!(
                 "if {unit} sets limits, priorities, a sandbox or variables such as GOMAXPROCS, give \
@@ -258,7 +276,7 @@ pub(super) fn to_options(mut settings: BTreeMap<String, String>) -> OptionsSpec 
 }
 
 pub(super) fn check_quota(config: &NodeConfig) -> Result<(), String> {
-    if config.extra.get("quota-backend-bytes").is_some_and(|it| it.starts_with('-')) {
+    if config.extra.get("quota-backend-bytes").is_some_and(|quota| quota.starts_with('-')) {
         return Err(
             "this etcd has no quota; restart each member with a positive quota-backend-bytes"
                 .to_owned(),
@@ -273,7 +291,7 @@ pub(super) fn to_nodes(members: &MemberList) -> Result<Vec<NodeSpec>, String> {
     if nodes.len().is_multiple_of(2) {
         return Err(format!("the cluster has {} members; add or remove one first", nodes.len()));
     }
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(nodes)
 }
 
@@ -284,35 +302,46 @@ fn to_node(member: &Member) -> Result<NodeSpec, String> {
             "member {id} is not a voter that has started; start, promote or remove it"
         ));
     }
-    let peer = member.peer_urls.first().filter(|_| member.peer_urls.len() == 1);
-    let Some((address, peer_port)) = peer.and_then(|it| split_url(it)) else {
+
+    let peer = match member.peer_urls.as_slice() {
+        [url] => split_url(url),
+        _ => None,
+    };
+    let Some((address, peer_port)) = peer else {
         return Err(format!(
             "{name} has the peer URLs {}; give it one URL for TCP with `etcdctl member update`",
             member.peer_urls.join(",")
         ));
     };
-    if parse_ip(address).is_some_and(|it| it.is_loopback()) {
+    if parse_ip(address).is_some_and(|ip| ip.is_loopback()) {
         return Err(format!(
             "other hosts cannot reach {name} at {address}; have it listen on its host's address, and \
              announce that with `etcdctl member update`"
         ));
     }
+
     // A node advertises one scheme. The ports with the other one are still served.
-    let has_tls = member.client_urls.iter().any(|it| is_https(it));
+    let has_tls = member.client_urls.iter().any(|url| is_https(url));
     let clients = member
         .client_urls
         .iter()
-        .filter(|it| is_https(it) == has_tls)
-        .filter_map(|it| split_url(it));
-    let ports: Vec<_> = clients.filter(|it| it.0 == address).map(|it| it.1).collect();
+        .filter(|url| is_https(url) == has_tls)
+        .filter_map(|url| split_url(url));
+    let ports: Vec<_> =
+        clients.filter(|(host, _)| *host == address).map(|(_, port)| port).collect();
     if ports.is_empty() {
         return Err(format!(
             "{name} advertises no client URL at {address}, where its peers reach it; add one to its \
              listen-client-urls and advertise-client-urls, and restart it"
         ));
     }
-    let (name, address) = (to_dns_label(name), address.to_owned());
-    Ok(NodeSpec { name, address, peer_port: Some(peer_port), client_ports: Some(ports) })
+
+    Ok(NodeSpec {
+        name: to_dns_label(name),
+        address: address.to_owned(),
+        peer_port: Some(peer_port),
+        client_ports: Some(ports),
+    })
 }
 
 /// The nodes of a spec as they are started right after the adoption.
@@ -329,8 +358,8 @@ fn to_tls_spec(stage: &TlsStage) -> TlsSpec {
         names: Vec::new(),
     };
     TlsSpec {
-        peer: unless_default(stage.peer).map(|it| PeerTlsSpec { mode: Some(it) }),
-        client: Some(client).filter(|it| *it != ClientTlsSpec::default()),
+        peer: unless_default(stage.peer).map(|mode| PeerTlsSpec { mode: Some(mode) }),
+        client: Some(client).filter(|client| *client != ClientTlsSpec::default()),
         issuer: Some(IssuerSpec { adopted: Some(AdoptedIssuerSpec {}), ..IssuerSpec::default() }),
         ..TlsSpec::default()
     }
@@ -338,6 +367,8 @@ fn to_tls_spec(stage: &TlsStage) -> TlsSpec {
 
 /// A name in lower case, with a dash for each character that a name in a spec cannot have.
 fn to_dns_label(name: &str) -> String {
-    let allowed = |it: char| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' };
+    let allowed = |character: char| {
+        if character.is_ascii_alphanumeric() { character.to_ascii_lowercase() } else { '-' }
+    };
     name.chars().map(allowed).take(55).collect::<String>().trim_matches('-').to_owned()
 }

@@ -42,25 +42,31 @@ impl KubeadmMove {
         let issuer = find_issuer(&config).map_err(in_manifest)?;
         check_quota(&config).map_err(in_manifest)?;
         let stage = stage_of(&config).map_err(|why| in_manifest(format!("this etcd {why}")))?;
-        let tls = root_connector(&issuer.settings(), &stage).map_err(|it| it.0)?;
-        let (client, urls) = (Client::with_tls(ANSWER_TIMEOUT, tls), &config.advertise_client_urls);
+        let tls = root_connector(&issuer.settings(), &stage).map_err(|error| error.0)?;
+
+        let client = Client::with_tls(ANSWER_TIMEOUT, tls);
+        let urls = &config.advertise_client_urls;
         let members = client.linearizable_members(urls).await.map_err(|error| {
             format!("no quorum answers at {} ({error}); repair the cluster first", urls.join(","))
         })?;
         let nodes = to_nodes(&members)?;
-        let without_ports = |it| NodeSpec { peer_port: None, client_ports: None, ..it };
-        let advertised =
-            members.members.iter().map(|it| it.client_urls.iter().filter(|it| is_https(it)));
-        let mut endpoints: Vec<_> = advertised.filter_map(|mut it| it.next().cloned()).collect();
+
+        let first_with_tls = members
+            .members
+            .iter()
+            .filter_map(|member| member.client_urls.iter().find(|url| is_https(url)));
+        let mut endpoints: Vec<_> = first_with_tls.cloned().collect();
         // Every host has to write the same file.
         endpoints.sort();
+
+        let without_ports = |node| NodeSpec { peer_port: None, client_ports: None, ..node };
         let kubeadm = Some(issuer.clone());
         let spec = ClusterSpec {
             nodes: Some(nodes.into_iter().map(without_ports).collect()),
             client_ports: Some(vec![Self::CLIENT_PORT]),
             peer_port: Some(Self::PEER_PORT),
             options: Some(to_options(kept_settings(&config)))
-                .filter(|it| *it != OptionsSpec::default()),
+                .filter(|options| *options != OptionsSpec::default()),
             // Each etcd has a certificate for its own host and for this address, so the relay works only here.
             hosts: Some(HostsSpec {
                 client_listen_address: Some("127.0.0.1".into()),
@@ -78,6 +84,7 @@ impl KubeadmMove {
             clients: Some(StandbyClients::Relay),
             ..StandbySpec::default()
         };
+
         let metadata = Metadata { name: "kubernetes".into(), namespace: None };
         let cluster =
             EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec };
@@ -87,9 +94,10 @@ impl KubeadmMove {
 
 fn find_issuer(config: &NodeConfig) -> Result<KubeadmIssuerSpec, String> {
     let ca = config.extra.get("trusted-ca-file");
-    let dir = ca.and_then(|it| it.strip_suffix("/etcd/ca.crt"));
-    let dir = dir.filter(|it| *it != KubeadmIssuerSpec::default().directory());
+    let dir = ca.and_then(|path| path.strip_suffix("/etcd/ca.crt"));
+    let dir = dir.filter(|dir| *dir != KubeadmIssuerSpec::default().directory());
     let issuer = KubeadmIssuerSpec { certificates_dir: dir.map(str::to_owned) };
+
     match issuer.settings().into_iter().find(|(name, path)| config.extra.get(name) != Some(path)) {
         None => Ok(issuer),
         Some((name, path)) => Err(format!(
@@ -142,8 +150,9 @@ mod tests {
             ("peer.key", "other.key", "--peer-key-file is not kubeadm's /pki/etcd/peer.key"),
         ] {
             let text = manifest("/pki").replace(from, to);
-            let error =
-                parse_manifest(text.as_bytes(), None).and_then(|it| find_issuer(&it)).unwrap_err();
+            let error = parse_manifest(text.as_bytes(), None)
+                .and_then(|config| find_issuer(&config))
+                .unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

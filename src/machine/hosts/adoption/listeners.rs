@@ -45,30 +45,38 @@ pub(super) fn describe(
     address: &str,
     ports: &[u16],
 ) -> HostsSpec {
-    let parse =
-        |urls: &[String]| urls.iter().filter_map(|it| Listener::parse(it)).collect::<BTreeSet<_>>();
-    let is_advertised = |it: &Listener| {
-        ports.contains(&it.socket.port())
-            && (mode == TlsMode::Preferred || it.has_tls == (mode == TlsMode::Required))
+    let parse = |urls: &[String]| {
+        urls.iter().filter_map(|url| Listener::parse(url)).collect::<BTreeSet<_>>()
+    };
+    let is_advertised = |listener: &Listener| {
+        ports.contains(&listener.socket.port())
+            && (mode == TlsMode::Preferred || listener.has_tls == (mode == TlsMode::Required))
     };
     let (advertised, mut extra): (Vec<_>, Vec<_>) =
         parse(&config.listen_client_urls).into_iter().partition(is_advertised);
     extra.extend(parse(&extra_urls(config, HTTP_URLS_SETTING)));
+
     // A node with a host name listens on all addresses, which must not widen an access without TLS.
     let would_widen = mode == TlsMode::Required && parse_ip(address).is_none();
-    extra.retain(|it| !would_widen || it.has_tls || it.is_on_every_host());
-    let further = advertised.iter().filter(|it| it.is_on_every_host()).map(|it| it.socket.ip());
-    let to_url = |it: Listener| {
-        if it.is_on_every_host() {
-            return Some(it.to_string());
+    extra.retain(|listener| !would_widen || listener.has_tls || listener.is_on_every_host());
+
+    let further = advertised
+        .iter()
+        .filter(|listener| listener.is_on_every_host())
+        .map(|listener| listener.socket.ip());
+    let to_url = |listener: Listener| {
+        if listener.is_on_every_host() {
+            return Some(listener.to_string());
         }
-        let is_own = parse_ip(address).is_none_or(|ip| ip == it.socket.ip());
-        is_own.then(|| with_scheme(&format!("{NODE_ADDRESS}:{}", it.socket.port()), it.has_tls))
+        let is_own = parse_ip(address).is_none_or(|ip| ip == listener.socket.ip());
+        is_own.then(|| {
+            with_scheme(&format!("{NODE_ADDRESS}:{}", listener.socket.port()), listener.has_tls)
+        })
     };
     HostsSpec {
         client_listen_address: further
-            .min_by_key(|it| !it.is_unspecified())
-            .map(|it| it.to_string()),
+            .min_by_key(|ip| !ip.is_unspecified())
+            .map(|ip| ip.to_string()),
         extra_client_urls: extra.into_iter().filter_map(to_url).collect(),
         metrics_urls: parse(&extra_urls(config, METRICS_URLS_SETTING))
             .into_iter()
@@ -81,21 +89,23 @@ pub(super) fn describe(
 /// One sentence for each listener that a restart with the `new` configuration closes, or opens to others.
 pub(super) fn describe_changes(old: &NodeConfig, new: &NodeConfig) -> Vec<String> {
     let node = &new.name;
-    let [old, new] = [old, new].map(|it| {
+    let [old, new] = [old, new].map(|config| {
         [
-            it.listen_client_urls.clone(),
-            extra_urls(it, HTTP_URLS_SETTING),
-            extra_urls(it, METRICS_URLS_SETTING),
+            config.listen_client_urls.clone(),
+            extra_urls(config, HTTP_URLS_SETTING),
+            extra_urls(config, METRICS_URLS_SETTING),
         ]
         .concat()
     });
+
     let is_among = |url: &str, urls: &[String]| {
         Listener::parse(url).is_some_and(|one| {
-            urls.iter().filter_map(|it| Listener::parse(it)).any(|it| it.covers(one))
+            urls.iter().filter_map(|url| Listener::parse(url)).any(|listener| listener.covers(one))
         })
     };
-    let closed = old.iter().filter(|it| !is_among(it, &new));
-    let opened = new.iter().filter(|it| !is_among(it, &old));
+
+    let closed = old.iter().filter(|url| !is_among(url, &new));
+    let opened = new.iter().filter(|url| !is_among(url, &old));
     let closed = closed.map(|url| format!("clients will no longer reach {node} at {url}"));
     closed.chain(opened.map(|url| format!("{node} will also listen at {url}"))).collect()
 }

@@ -37,17 +37,19 @@ impl HostAgent {
         survey: &Survey,
         start: &StartNode,
     ) -> Result<Option<Outcome>, HostError> {
-        let (spec, node) = (self.observer.spec(), &start.node);
+        let spec = self.observer.spec();
+        let node = &start.node;
         let Engine::Upstream(program) = self.options.engine.clone() else { return Ok(None) };
         let home = self.observer.home.node_home(node);
-        let has_data = || matches!(home.disk(), Disk::Holds(it) if it.member == start.member);
+        let has_data = || matches!(home.disk(), Disk::Holds(owner) if owner.member == start.member);
         let is_due = spec.is_releasing && spec.wanted.nodes.contains_key(node) && has_data();
         if !is_due {
             return Ok(None);
         }
+
         // There is no list while the only voter is stopped. The nodes of the spec then take its
         // place.
-        let members = survey.members.known().map_or(&[][..], |it| &it.members);
+        let members = survey.members.known().map_or(&[][..], |list| &list.members);
         let user = choose_user(&home, self.options.member_user)?;
         let recorded = home.read_service()?;
         let mut service = recorded.unwrap_or_else(|| new_service(&program, home.data_dir(), user));
@@ -55,6 +57,7 @@ impl HostAgent {
         if self.local.must_delay_start(node) {
             return Ok(Some(not_now("it was started a moment ago")));
         }
+
         let data = home.data_dir();
         let mut config = render::node_config(&spec.wanted, members, node, &data.to_string_lossy());
         config.initial_cluster_state = InitialState::Existing;
@@ -62,26 +65,31 @@ impl HostAgent {
         former.retain(|name, _| !is_tls_setting(name) && !config.extra.contains_key(name));
         config.extra.extend(former);
         let for_http = extra_urls(&config, HTTP_URLS_SETTING);
-        config.listen_client_urls.retain(|it| {
-            !for_http.iter().any(|url| socket_address(url).ok() == socket_address(it).ok())
+        config.listen_client_urls.retain(|client_url| {
+            !for_http.iter().any(|url| socket_address(url).ok() == socket_address(client_url).ok())
         });
         if self.uses_adopted_certificates() {
-            let of_kubeadm = spec.given.tls_issuer().kubeadm.map(|it| it.settings());
+            let of_kubeadm = spec.given.tls_issuer().kubeadm.map(|issuer| issuer.settings());
             restore_paths(&mut config, of_kubeadm.as_ref().unwrap_or(&service.reserved_settings));
         }
-        let binary = EtcdBinary::new(&program).await.map_err(|it| HostError::Refused(it.detail))?;
-        let peers: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+
+        let binary = EtcdBinary::new(&program)
+            .await
+            .map_err(|refusal| HostError::Refused(refusal.detail))?;
+        let peers: Vec<_> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
         let client = &self.observer.certificates.peer_client;
         let for_status = &self.observer.surveyor.clients.for_status;
         let others = Peers { urls: &peers, peer_client: client, client: for_status };
         let admitted = admission::check_start_from_data(binary.version(), &home, &others).await;
-        admitted.map_err(|it| HostError::Refused(it.detail))?;
+        admitted.map_err(|refusal| HostError::Refused(refusal.detail))?;
+
         let mut config = config.for_upstream(Some(binary.version().1));
         // The released etcd keeps its v2 API as it would be under a node.
         let turns_v2_off = spec.wanted.avoids_v2_api(self.observer.progress().auth.as_ref())
             || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
         findings::prepare_start(&mut config, binary.version(), home.clone(), turns_v2_off).await;
         self.local.prepare_user(&home, &self.options.engine, &config)?;
+
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()
             || program.canonicalize().ok() != service.program.canonicalize().ok()
@@ -96,6 +104,7 @@ impl HostAgent {
         };
         home.write_service(&service)?;
         abort_if_requested("release", "recorded");
+
         let written = tokio::task::spawn_blocking(move || {
             let path = write_config(&service, &unit, &config)?;
             start_unit(&unit)?;
@@ -129,8 +138,8 @@ fn new_service(program: &Path, data_dir: PathBuf, user: Option<User>) -> Service
         state: ServiceState::Managed,
         unit: None,
         program: program.to_owned(),
-        user_id: user.map_or(rustix::process::geteuid().as_raw(), |it| it.id),
-        group_id: user.map_or(rustix::process::getegid().as_raw(), |it| it.group_id),
+        user_id: user.map_or(rustix::process::geteuid().as_raw(), |user| user.id),
+        group_id: user.map_or(rustix::process::getegid().as_raw(), |user| user.group_id),
         data_dir,
         mount_point: None,
         config_file: None,
@@ -143,8 +152,9 @@ fn new_service(program: &Path, data_dir: PathBuf, user: Option<User>) -> Service
 fn write_config(service: &Service, unit: &str, config: &NodeConfig) -> Result<PathBuf, HostError> {
     let unit_file = Path::new(UNITS_DIR).join(unit);
     let drop_in = blocking_drop_in(unit).with_file_name("released.conf");
-    let is_missing = read_property(unit, "LoadState").is_some_and(|it| it == "not-found");
-    let original = service.config_file.as_ref().filter(|_| !is_missing && !drop_in.exists());
+    let is_missing = read_property(unit, "LoadState").is_some_and(|state| state == "not-found");
+
+    let original = if is_missing || drop_in.exists() { None } else { service.config_file.as_ref() };
     let in_place = original.and_then(|file| match file {
         ServiceConfigFile::Yaml(path) => Some((path, released::print_yaml(config).ok()?)),
         ServiceConfigFile::Environment(path) => {
@@ -155,13 +165,14 @@ fn write_config(service: &Service, unit: &str, config: &NodeConfig) -> Result<Pa
         replace_config(path, &text)?;
         return Ok(path.clone());
     }
+
     let path = Path::new(CONFIG_DIR).join(format!("{}.conf", config.name));
-    let text = released::print_env(config, "");
-    replace_config(
-        &path,
-        &text.map_err(|source| LocalError::Config { path: path.clone(), source })?,
-    )?;
-    let (program, user) = (service.program.to_string_lossy(), (service.user_id, service.group_id));
+    let text = released::print_env(config, "")
+        .map_err(|source| LocalError::Config { path: path.clone(), source })?;
+    replace_config(&path, &text)?;
+
+    let program = service.program.to_string_lossy();
+    let user = (service.user_id, service.group_id);
     write_system_file(&drop_in, &released::print_drop_in(&program, &path.to_string_lossy(), user))?;
     if is_missing {
         write_system_file(&unit_file, released::UNIT)?;
@@ -174,13 +185,15 @@ fn write_config(service: &Service, unit: &str, config: &NodeConfig) -> Result<Pa
 fn replace_config(path: &Path, text: &str) -> Result<(), HostError> {
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let Ok(old) = path.metadata() else { return write_system_file(path, text) };
-    if fs::read_to_string(path).is_ok_and(|it| it == text) {
+    if fs::read_to_string(path).is_ok_and(|present| present == text) {
         return Ok(());
     }
+
     let backup = path.with_added_extension("before-release");
     if !backup.exists() {
         fs::hard_link(path, &backup).map_err(file_error("create", &backup))?;
     }
+
     let written = replace_file(path, text.as_bytes(), |file| {
         fchown(file, Some(old.uid()), Some(old.gid()))?;
         file.set_permissions(old.permissions())
@@ -194,6 +207,7 @@ fn start_unit(unit: &str) -> Result<(), HostError> {
         let removed = fs::remove_file(&block).and_then(|()| sync_parent(&block));
         removed.map_err(file_error("remove", &block))?;
     }
+
     systemctl(&["daemon-reload"])?;
     systemctl(&["enable", unit])?;
     // With `Type=notify`, a start lasts until the member has caught up.

@@ -53,8 +53,8 @@ pub struct RunningEtcd {
 pub fn find_etcd_processes() -> impl Iterator<Item = u32> {
     let own_network = fs::read_link("/proc/self/ns/net").ok();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(move |pid| {
-        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == "etcd")
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(move |pid| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "etcd")
             && fs::read_link(format!("/proc/{pid}/ns/net")).ok() == own_network
     })
 }
@@ -89,12 +89,13 @@ impl RunningEtcd {
     /// Why it cannot be adopted, with what to do.
     pub async fn read(pid: u32, root_password_file: Option<&str>) -> Result<RunningEtcd, String> {
         let password = root_password_file.map(read_password).transpose();
-        let password = password.map_err(|it| it.to_string())?;
-        let credentials = password.map(|it| Credentials::new("root", it.into_text()));
+        let password = password.map_err(|error| error.to_string())?;
+        let credentials = password.map(|password| Credentials::new("root", password.into_text()));
         let connect = |service: &Service, stage: &TlsStage| {
-            let tls = root_connector(&service.reserved_settings, stage).map_err(|it| it.0)?;
+            let tls = root_connector(&service.reserved_settings, stage).map_err(|error| error.0)?;
             Ok(Client::with_tls(ANSWER_TIMEOUT, tls).with_credentials(credentials))
         };
+
         let root_password_file = root_password_file.map(str::to_owned);
         Ok(RunningEtcd { root_password_file, ..RunningEtcd::read_with(pid, connect).await? })
     }
@@ -109,31 +110,35 @@ impl RunningEtcd {
             let url = find_client_url(&config)?;
             Ok::<_, String>((stage_of(&config)?, config, service, ignored_settings, url))
         });
-        let read = read.await.map_err(|it| it.to_string())?;
+        let read = read.await.map_err(|error| error.to_string())?;
         let (stage, config, service, ignored_settings, url) =
             read.map_err(|why| format!("the etcd with pid {pid} {why}"))?;
+
         let client = connect(&service, &stage)?;
         let url = with_scheme(&url, stage.client != TlsMode::Disabled);
         let unanswered = |error| explain_failure(&url, &error);
         let status = client.status(&url).await.map_err(unanswered)?;
         let version = EtcdVersion::from_number(&status.version);
-        let Some(version) = version.filter(|it| *it >= OLDEST_VERSION) else {
+        let Some(version) = version.filter(|version| *version >= OLDEST_VERSION) else {
             return Err(format!(
                 "etcd {} has no learners; upgrade it to 3.4 first",
                 status.version
             ));
         };
+
         let members = client.linearizable_members(std::slice::from_ref(&url)).await;
         let members = members.map_err(unanswered)?;
         // Any user may read the members, but only root may change them or read the users.
         client.read_accounts(&url, |_| false).await.map_err(unanswered)?;
-        let ids = read_ids(&service.data_dir).map_err(|it| it.to_string())?;
-        if ids.is_none_or(|it| (it.cluster, it.member) != (members.cluster, status.member)) {
+
+        let ids = read_ids(&service.data_dir).map_err(|error| error.to_string())?;
+        if ids.is_none_or(|ids| (ids.cluster, ids.member) != (members.cluster, status.member)) {
             let dir = service.data_dir.display();
             return Err(format!(
                 "{dir} does not hold the data of the member that answers at {url}"
             ));
         }
+
         Ok(RunningEtcd {
             pid,
             service,
@@ -155,25 +160,26 @@ async fn find_listener(node: &WantedNode) -> Result<Option<u32>, String> {
         let address = socket_address(&url).ok()?;
         // A host often resolves its own name to a loopback address, at which etcd does not listen.
         let by_name = || {
+            let has_url = |peer_url: &String| split_url(peer_url) == split_url(&url);
             find_etcd_processes().filter(|_| address.ip().is_loopback()).find(|pid| {
-                let has_url = |it: &String| split_url(it) == split_url(&url);
                 read_process(*pid)
-                    .is_ok_and(|it| it.0.initial_advertise_peer_urls.iter().any(has_url))
+                    .is_ok_and(|(config, _)| config.initial_advertise_peer_urls.iter().any(has_url))
             })
         };
-        find_listening_process(address).map(|it| it.0).or_else(by_name)
+        find_listening_process(address).map(|(pid, _)| pid).or_else(by_name)
     };
-    tokio::task::spawn_blocking(find).await.map_err(|it| it.to_string())
+    tokio::task::spawn_blocking(find).await.map_err(|error| error.to_string())
 }
 
 /// The advertised URL at which the agents call this etcd. The error continues a sentence about it.
 fn find_client_url(config: &NodeConfig) -> Result<String, String> {
     let urls = &config.advertise_client_urls;
-    let url = urls.iter().find(|it| is_https(it)).or(urls.first()).cloned().unwrap_or_default();
-    let mut listeners = config.listen_client_urls.iter().filter_map(|it| socket_address(it).ok());
+    let url = urls.iter().find(|url| is_https(url)).or(urls.first()).cloned().unwrap_or_default();
+
+    let mut listeners = config.listen_client_urls.iter().filter_map(|url| socket_address(url).ok());
     if let Ok(resolved) = socket_address(&url)
         && resolved.ip().is_loopback()
-        && !listeners.any(|it| it == resolved || it.ip().is_unspecified())
+        && !listeners.any(|listener| listener == resolved || listener.ip().is_unspecified())
     {
         return Err(format!(
             "advertises {url}, which this host resolves to {}, where it does not listen; give that name the \
@@ -205,15 +211,21 @@ fn explain_failure(url: &str, error: &ClientError) -> String {
 /// or a variable, and would refuse them as flags. It is asked, because patch releases have added settings.
 fn remove_ignored_settings(config: &mut NodeConfig, service: &Service) -> Vec<String> {
     let mut remove_one = || {
-        let kept = config.extra.iter().filter(|it| !is_dropped_setting(it.0) && !it.1.is_empty());
+        let kept = config
+            .extra
+            .iter()
+            .filter(|(name, value)| !is_dropped_setting(name) && !value.is_empty());
         let mut command = quorate_io::programs::command(&service.program);
         command.arg("--version").args(kept.map(|(name, value)| format!("--{name}={value}")));
         let output =
             command.env_clear().uid(service.user_id).gid(service.group_id).output().ok()?;
+
         let errors = String::from_utf8_lossy(&output.stderr);
-        let name =
-            errors.lines().find_map(|it| it.strip_prefix("flag provided but not defined: -"))?;
-        Some(config.extra.remove_entry(name)?.0)
+        let name = errors
+            .lines()
+            .find_map(|line| line.strip_prefix("flag provided but not defined: -"))?;
+        let (removed, _) = config.extra.remove_entry(name)?;
+        Some(removed)
     };
     std::iter::from_fn(&mut remove_one).collect()
 }
@@ -227,58 +239,70 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
             String::from_utf8_lossy(&fs::read(entry(name)).map_err(unreadable)?).into_owned();
         Ok::<Vec<_>, String>(text.split_terminator('\0').map(str::to_owned).collect())
     };
-    let file_id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).map_err(unreadable);
+
+    let file_id = |path: &Path| {
+        path.metadata().map(|metadata| (metadata.dev(), metadata.ino())).map_err(unreadable)
+    };
     if file_id(&entry("root"))? != file_id(Path::new("/"))? {
         return Err("runs in a container; only an etcd of the host can be adopted".to_owned());
     }
+
     let working_dir = fs::read_link(entry("cwd")).map_err(unreadable)?;
     let flags: Vec<_> = read_list("cmdline")?.into_iter().skip(1).collect();
     let environment = read_list("environ")?;
-    let environment = environment.iter().filter_map(|it| it.split_once('='));
-    let environment: Vec<_> = environment.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
-    let yaml = find_config_file(&flags, &environment).map(|it| working_dir.join(it));
+    let environment = environment.iter().filter_map(|variable| variable.split_once('='));
+    let environment: Vec<_> =
+        environment.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let yaml = find_config_file(&flags, &environment).map(|path| working_dir.join(path));
     let settings = match &yaml {
         Some(path) => read_settings(&[format!("--config-file={}", path.display())], []),
         None => read_settings(&flags, environment),
     };
+
     let unusable =
         |error| format!("has a setting that must be changed before an adoption: {error}");
     let settings = settings.map_err(unusable)?;
     if settings.discovery.is_some() || settings.forces_new_cluster {
         return Err("uses discovery or force-new-cluster; take that out, and restart it".to_owned());
     }
+
     let mut config = settings.config;
     resolve_paths(&mut config.extra, &working_dir);
     let mut urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls);
-    if let Some(url) = urls.find(|it| !it.starts_with("http")) {
+    if let Some(url) = urls.find(|url| !url.starts_with("http")) {
         return Err(format!("listens at {url}; take that socket out, and restart it"));
     }
+
     let data = NodeHome::new("").with_data(working_dir.join(&config.data_dir));
-    if data.etcd_using_data().is_none_or(|it| it.pid != pid) {
+    if data.etcd_using_data().is_none_or(|process| process.pid != pid) {
         return Err(format!(
             "does not use {}, which its settings name; if they were changed, restart it",
             data.data_dir().display()
         ));
     }
-    let parts = ["member", "member/wal", "member/snap"].map(|it| data.data_dir().join(it));
-    if let Some(link) = parts.iter().find(|it| it.is_symlink()) {
+    let parts = ["member", "member/wal", "member/snap"].map(|part| data.data_dir().join(part));
+    if let Some(link) = parts.iter().find(|part| part.is_symlink()) {
         return Err(format!("has data behind the link {}; move the data there", link.display()));
     }
+
     let program = fs::read_link(entry("exe")).map_err(unreadable)?;
     let unit = find_unit(pid);
     let as_flags: Option<BTreeSet<_>> =
-        flag_settings(&flags).ok().map(|it| it.into_keys().collect());
-    let has_only_log_flags = as_flags
-        .as_ref()
-        .is_some_and(|it| it.iter().all(|it| is_dropped_setting(it) && !is_rendered_setting(it)));
+        flag_settings(&flags).ok().map(|settings| settings.into_keys().collect());
+    let has_only_log_flags = as_flags.as_ref().is_some_and(|names| {
+        names.iter().all(|name| is_dropped_setting(name) && !is_rendered_setting(name))
+    });
     let environment_file =
-        unit.as_deref().filter(|_| has_only_log_flags).and_then(find_environment_file);
+        if has_only_log_flags { unit.as_deref().and_then(find_environment_file) } else { None };
+
     let mut reserved_settings = config.extra.clone();
     // etcd refuses a setting that is both a flag of its unit and a variable.
-    let stays_a_flag =
-        |name: &String| environment_file.is_some() && as_flags.iter().any(|it| it.contains(name));
+    let stays_a_flag = |name: &String| {
+        environment_file.is_some() && as_flags.iter().any(|names| names.contains(name))
+    };
     reserved_settings
         .retain(|name, value| !value.is_empty() && is_dropped_setting(name) && !stays_a_flag(name));
+
     let id = |field| read_status(pid, field).ok_or("has ended");
     let service = Service {
         format: ServiceFormat,
@@ -290,7 +314,7 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
         group_id: id("Gid:")?,
         data_dir: data.data_dir(),
         mount_point: Some(
-            data.data_mount_point().map_err(|it| format!("has an unknown disk: {it}"))?,
+            data.data_mount_point().map_err(|error| format!("has an unknown disk: {error}"))?,
         ),
         config_file: yaml
             .map(ServiceConfigFile::Yaml)
@@ -310,14 +334,16 @@ fn find_config_file<'a>(
             rest => rest.strip_prefix('='),
         }
     });
-    let variable = environment.iter().find(|it| it.0 == CONFIG_FILE_VARIABLE);
-    in_flags.or(variable.map(|it| it.1.as_str())).filter(|it| !it.is_empty())
+
+    let variable = environment.iter().find(|(name, _)| name == CONFIG_FILE_VARIABLE);
+    in_flags.or(variable.map(|(_, value)| value.as_str())).filter(|path| !path.is_empty())
 }
 
 /// The first number in a line of `/proc/PID/status`.
 fn read_status(pid: u32, field: &str) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|it| it.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
+    let numbers = status.lines().find_map(|line| line.strip_prefix(field))?;
+    numbers.split_whitespace().next()?.parse().ok()
 }
 
 /// The unit whose main process is this one, or a shell script that has started it. Being in the
@@ -325,15 +351,16 @@ fn read_status(pid: u32, field: &str) -> Option<u32> {
 fn find_unit(pid: u32) -> Option<String> {
     let is_shell = |pid: &u32| {
         let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-        ["sh", "bash", "dash"].iter().any(|it| program.ends_with(it))
+        ["sh", "bash", "dash"].iter().any(|name| program.ends_with(name))
     };
     let shell = read_status(pid, "PPid:").filter(is_shell);
+
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    let names = cgroups.lines().filter_map(|it| it.rsplit('/').next());
-    let mut units = names.filter(|it| it.ends_with(".service")).take(1).chain(["etcd.service"]);
+    let names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
+    let mut units = names.filter(|name| name.ends_with(".service")).take(1).chain(["etcd.service"]);
     let unit = units.find(|unit| {
-        let main = systemd::read_property(unit, "MainPID").and_then(|it| it.parse().ok());
-        main.is_some_and(|it| it == pid || Some(it) == shell && unit.contains("etcd"))
+        let main = systemd::read_property(unit, "MainPID").and_then(|value| value.parse().ok());
+        main.is_some_and(|main| main == pid || Some(main) == shell && unit.contains("etcd"))
     });
     unit.map(str::to_owned)
 }
@@ -341,6 +368,10 @@ fn find_unit(pid: u32) -> Option<String> {
 /// The unit's environment file, if it has exactly one.
 fn find_environment_file(unit: &str) -> Option<PathBuf> {
     let files = systemd::read_property(unit, "EnvironmentFiles")?;
-    let (path, _) = files.rsplit_once(" (ignore_errors=").filter(|_| files.lines().count() == 1)?;
-    Some(PathBuf::from(path)).filter(|it| it.is_file())
+    if files.lines().count() != 1 {
+        return None;
+    }
+
+    let (path, _) = files.rsplit_once(" (ignore_errors=")?;
+    Some(PathBuf::from(path)).filter(|path| path.is_file())
 }

@@ -18,7 +18,11 @@ use super::other_hosts::TIMEOUT;
 
 pub(super) fn check(spec: &ClusterSpec, home: &ClusterHome) -> Option<Finding> {
     // With the cluster's own CA, the agent replaces an unusable certificate when it starts.
-    let stage = spec.tls_goal().filter(|_| !spec.tls_issuer().is_own())?;
+    let stage = spec.tls_goal()?;
+    if spec.tls_issuer().is_own() {
+        return None;
+    }
+
     let why = match home.read_bundles([BundleName::Members, BundleName::Root].into()) {
         Ok(bundles) => find_unusable(&bundles, &stage, unix_time())?,
         Err(error) => error.0,
@@ -31,18 +35,26 @@ pub(super) fn check(spec: &ClusterSpec, home: &ClusterHome) -> Option<Finding> {
 /// checked, because another one is then the beginning of a rotation.
 pub(super) async fn check_ca(spec: &ClusterSpec, installation: &Installation) -> Option<Finding> {
     let Installation { wanted, ca, home, .. } = installation;
-    let ca = ca.clone().filter(|_| !home.bundle_dir(&BundleName::Ca).exists())?;
+    let ca = ca.clone()?;
+    if home.bundle_dir(&BundleName::Ca).exists() {
+        return None;
+    }
+
     let mut request = request_for(spec, wanted.defaults);
-    let hosts = wanted.nodes.values().filter_map(|it| host_of(&it.peer_url));
-    request.member_hosts.extend(hosts.clone().map(|it| it.trim_matches(['[', ']']).to_owned()));
+    let hosts = wanted.nodes.values().filter_map(|node| host_of(&node.peer_url));
+    request.member_hosts.extend(hosts.clone().map(|host| host.trim_matches(['[', ']']).to_owned()));
     let issuer = Issuer::Shared(Bundle([(AUTHORITY_FILE.to_owned(), ca)].into()));
     let issued = managed::reconcile(&Bundles::default(), &issuer, &request, unix_time()).ok()?;
     let client = PeerClient::new(issued.bundles.connector(&Purpose::Peer, None).ok()?);
+
     let call = async |host: &str| {
         // An agent that answers in plain text does not depend on certificates yet.
         let url = |scheme| format!("{scheme}://{host}:{AGENT_PORT}/host");
         let plain = client.http_get(&url("http"), TIMEOUT).await.ok()?;
-        plain.body.starts_with(PLAIN_TEXT_REFUSAL.as_bytes()).then_some(())?;
+        if !plain.body.starts_with(PLAIN_TEXT_REFUSAL.as_bytes()) {
+            return None;
+        }
+
         let why = find_rejection(&client.http_get(&url("https"), TIMEOUT).await.err()?)?;
         Some(Finding::Error(format!(
             "the CA beside the cluster file does not work with {host}: {why}; copy \

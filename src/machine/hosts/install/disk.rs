@@ -18,15 +18,18 @@ const MAX_MEASURING_TIME: Duration = Duration::from_secs(1);
 
 /// Checks the file system that holds `home`, or will hold it once it is created.
 pub(super) fn check(home: &Path) -> Option<Finding> {
-    let existing = home.ancestors().find(|it| it.is_dir())?;
-    let (dir, mount_point) = (existing.display(), home.parent()?.display());
+    let existing = home.ancestors().find(|dir| dir.is_dir())?;
+    let dir = existing.display();
+    let mount_point = home.parent()?.display();
+
     let file_system = rustix::fs::statfs(existing);
-    if file_system.is_ok_and(|it| MEMORY_FILE_SYSTEMS.contains(&i128::from(it.f_type))) {
+    if file_system.is_ok_and(|stats| MEMORY_FILE_SYSTEMS.contains(&i128::from(stats.f_type))) {
         return Some(Finding::Error(format!(
             "{dir} is in memory (tmpfs), so a reboot would lose the node's data; mount a disk at \
              {mount_point}"
         )));
     }
+
     match measure_sync_time(existing) {
         Ok(median) if median <= MAX_SYNC_TIME => None,
         Ok(median) => Some(Finding::Warning(format!(
@@ -47,6 +50,7 @@ fn measure_sync_time(dir: &Path) -> io::Result<Duration> {
     let mut file = tempfile::tempfile_in(dir)?;
     let deadline = Clock.monotonic().plus(MAX_MEASURING_TIME);
     let mut samples = Vec::new();
+
     loop {
         let begun_at = Clock.monotonic();
         file.write_all(&[b'.'; 4096])?;

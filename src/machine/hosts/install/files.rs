@@ -23,8 +23,9 @@ const DROP_IN_HEADER: &str = "# Written by `quorate install`.\n[Service]\n";
 
 /// The changes that the installation needs. The unit comes after all files that it depends on.
 pub(crate) fn plan_changes(installation: &Installation) -> Result<Vec<Change>, RunError> {
-    let homes_dir = installation.home.dir().parent().filter(|it| !it.is_dir());
-    let mut changes = Vec::from_iter(homes_dir.map(|it| Change::CreateDir(it.to_owned())));
+    let homes_dir = installation.home.dir().parent().filter(|dir| !dir.is_dir());
+    let mut changes = Vec::from_iter(homes_dir.map(|dir| Change::CreateDir(dir.to_owned())));
+
     if let Some(ca) = &installation.ca {
         let path = shared_ca_path(Path::new(CLUSTER_FILE), &installation.wanted.name);
         changes.extend(Change::write(path, ca.as_str(), SECRET_MODE));
@@ -32,17 +33,22 @@ pub(crate) fn plan_changes(installation: &Installation) -> Result<Vec<Change>, R
     changes.extend(Change::write(CLUSTER_FILE, installation.text.as_str(), TEXT_MODE));
     changes.extend(Change::write(ENGINE_DROP_IN, engine_drop_in(&installation.engine)?, TEXT_MODE));
     if let Some(user) = &installation.member_user {
-        changes.extend(user.existing.is_none().then_some(Change::CreateDefaultUser));
+        if user.existing.is_none() {
+            changes.push(Change::CreateDefaultUser);
+        }
         let text = format!("{DROP_IN_HEADER}Environment={MEMBER_USER_VARIABLE}={}\n", user.name);
         changes.extend(Change::write(USER_DROP_IN, text, TEXT_MODE));
     }
+
     if let Some(issuer) = &installation.kubeadm {
         let files = renewal::files(issuer).into_iter();
         changes.extend(files.filter_map(|(path, text)| Change::write(path, text, TEXT_MODE)));
     } else {
-        let left = renewal::FILES.into_iter().filter(|it| Path::new(it).symlink_metadata().is_ok());
+        let left =
+            renewal::FILES.into_iter().filter(|path| Path::new(path).symlink_metadata().is_ok());
         changes.extend(left.map(Change::Remove));
     }
+
     add_program_and_unit(changes)
 }
 
@@ -54,18 +60,20 @@ pub(super) fn installed_engine() -> Option<PathBuf> {
 
 /// The members' user that an earlier installation has set.
 pub(super) fn installed_member_user() -> Option<String> {
-    let (text, prefix) =
-        (fs::read_to_string(USER_DROP_IN).ok()?, format!("Environment={MEMBER_USER_VARIABLE}="));
+    let text = fs::read_to_string(USER_DROP_IN).ok()?;
+    let prefix = format!("Environment={MEMBER_USER_VARIABLE}=");
     text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
 }
 
 /// The text of [`ENGINE_DROP_IN`]. Refuses a path that systemd would split or expand.
 fn engine_drop_in(engine: &Engine) -> Result<String, BadInput> {
-    let is_plain = |it: char| it.is_alphanumeric() || "/._-+~@:=,".contains(it);
+    let is_plain =
+        |character: char| character.is_alphanumeric() || "/._-+~@:=,".contains(character);
     let name = match engine {
         Engine::Embedded => Engine::EMBEDDED_NAME,
         Engine::Upstream(path) => {
-            let text = path.to_str().filter(|it| path.is_absolute() && it.chars().all(is_plain));
+            let text =
+                path.to_str().filter(|text| path.is_absolute() && text.chars().all(is_plain));
             text.ok_or_else(|| {
                 BadInput(format!(
                     "{}: systemd would misread this path; move the engine to a plain one, such as \

@@ -35,11 +35,14 @@ pub(super) fn choose(
     let Some(name) = requested.or_else(files::installed_member_user).or(default) else {
         return Ok(None);
     };
-    if name.is_empty() || !name.chars().all(|it| it.is_ascii_alphanumeric() || "._-@".contains(it))
-    {
+
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "._-@".contains(character);
+    if name.is_empty() || !name.chars().all(is_plain) {
         let fix = "name the user by its numeric ID";
         return Err(BadInput(format!("systemd would misread the user {name:?}; {fix}")));
     }
+
     let existing =
         if name == DEFAULT_USER { find_user(&name)? } else { Some(require_user(&name)?) };
     Ok(Some(MemberUser { name, existing }))
@@ -48,11 +51,15 @@ pub(super) fn choose(
 /// Checks that the user can run the engine, read the files of the settings, and listen on the ports.
 pub(super) fn check(installation: &Installation) -> Option<Finding> {
     let user = installation.member_user.as_ref()?.existing.unwrap_or(STAND_IN);
-    let mut homes = installation.own_nodes.iter().map(|it| installation.home.node_home(it));
-    if let Some(why) = homes.find_map(|it| explain_ignored_user(&it, user)) {
+    let mut homes = installation.own_nodes.iter().map(|node| installation.home.node_home(node));
+    if let Some(why) = homes.find_map(|home| explain_ignored_user(&home, user)) {
         return Some(Finding::Warning(why));
     }
-    let refusal = installation.own_nodes.iter().filter(|_| !user.is_root()).find_map(|node| {
+    if user.is_root() {
+        return None;
+    }
+
+    let refusal = installation.own_nodes.iter().find_map(|node| {
         let config = render::node_config(&installation.wanted, &[], node, "");
         find_refusal(user, &installation.engine, &config, installation.home.dir())
     });

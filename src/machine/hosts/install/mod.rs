@@ -80,16 +80,18 @@ pub(crate) async fn check_input(
     requested_user: Option<String>,
     found: OnFinding<'_>,
 ) -> Result<Installation, RunError> {
-    let (spec, source) = (&loaded.spec, loaded.source());
+    let spec = &loaded.spec;
+    let source = loaded.source();
     let home = host_home(&spec.metadata.name);
     let (wanted, _) = cluster_file::resolve_spec(spec, source, home.read_record()?.as_ref())?;
     let own_nodes = find_own_nodes(&wanted, is_host_home(&home) || spec.spec.hosts.is_some())
-        .map_err(|it| SpecSource::spec_error(source, it))?;
+        .map_err(|error| SpecSource::spec_error(source, error))?;
     check_host_spec(spec, &wanted, source)?;
     check_change(spec, source, &home, FileUse::Followed, found)?;
-    let host_spec = HostSpec::new(spec).map_err(|it| SpecSource::spec_error(source, it))?;
+    let host_spec = HostSpec::new(spec).map_err(|error| SpecSource::spec_error(source, error))?;
+
     let adopted = find_etcds_to_adopt(&host_spec, &own_nodes, &home).await?;
-    let adopted_engine = adopted.first().map(|it| it.1.service.program.clone());
+    let adopted_engine = adopted.first().map(|(_, etcd)| etcd.service.program.clone());
     let requested_engine = requested_engine.or(adopted_engine).or_else(files::installed_engine);
     let engine = checks::choose_engine(&home, requested_engine.as_deref())
         .map_err(|error| BadInput(with_causes(&error)))?;
@@ -103,8 +105,9 @@ pub(crate) async fn check_input(
     checks::check_engine_of_data(&engine, &home)?;
     checks::check_settings(&engine, &spec.spec, &wanted, &home, source).await?;
     checks::warn_of_ignored_settings(&engine, &wanted, found);
-    let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
-    let ca = source.map(|it| read_ca(&host_spec, it.path, &home)).transpose()?.flatten();
+
+    let text = source.map(|source| source.text.to_owned()).unwrap_or_default();
+    let ca = source.map(|source| read_ca(&host_spec, source.path, &home)).transpose()?.flatten();
     let member_user = member_user::choose(requested_user, &host_spec, &home)?;
     let is_standby = spec.spec.standby.is_some();
     let kubeadm = spec.spec.tls_issuer().kubeadm;
@@ -115,6 +118,7 @@ pub(crate) async fn check_input(
                 .to_owned(),
         ));
     }
+
     Ok(Installation {
         wanted,
         text,
@@ -133,18 +137,19 @@ pub(crate) async fn check_input(
 /// Reads the CA beside the cluster file. It may be missing if the cluster needs none, or if this
 /// host has it already.
 fn read_ca(spec: &HostSpec, file: &Path, home: &ClusterHome) -> Result<Option<String>, BadInput> {
-    let uses_tls = spec.given.tls_goal().is_some_and(|it| it.uses_tls());
+    let uses_tls = spec.given.tls_goal().is_some_and(|goal| goal.uses_tls());
     if !uses_tls || !spec.given.tls_issuer().is_own() {
         return Ok(None);
     }
+
     let [given, installed] =
-        [file, Path::new(CLUSTER_FILE)].map(|it| shared_ca_path(it, &spec.wanted.name));
-    let ca = read_shared_ca(&given).map_err(|it| BadInput(it.0))?;
+        [file, Path::new(CLUSTER_FILE)].map(|path| shared_ca_path(path, &spec.wanted.name));
+    let ca = read_shared_ca(&given).map_err(|error| BadInput(error.0))?;
     if ca.is_none() && !installed.exists() && !home.bundle_dir(&BundleName::Ca).exists() {
         let fix = "run `quorate create-ca` once, and copy its file to every host";
         return Err(BadInput(format!("spec.tls needs {}; {fix}", given.display())));
     }
-    Ok(ca.and_then(|mut it| it.0.remove(AUTHORITY_FILE)))
+    Ok(ca.and_then(|mut bundle| bundle.0.remove(AUTHORITY_FILE)))
 }
 
 /// The running etcds that the file adopts on this host. There are none after the adoption, and none
@@ -156,11 +161,11 @@ async fn find_etcds_to_adopt(
 ) -> Result<Vec<(NodeName, RunningEtcd)>, RunError> {
     let mut found = Vec::new();
     if spec.adopted_cluster.is_some() && home.nodes()?.is_empty() {
-        for (name, node) in spec.wanted.nodes.iter().filter(|it| own_nodes.contains(it.0)) {
+        for (name, node) in spec.wanted.nodes.iter().filter(|(name, _)| own_nodes.contains(*name)) {
             let etcd = RunningEtcd::find_at(node, spec.given.root_password_file())
                 .await
                 .map_err(BadInput)?;
-            found.extend(etcd.map(|it| (name.clone(), it)));
+            found.extend(etcd.map(|etcd| (name.clone(), etcd)));
         }
     }
     Ok(found)
@@ -171,7 +176,7 @@ async fn find_etcds_to_adopt(
 fn find_own_nodes(wanted: &Wanted, may_be_all: bool) -> Result<BTreeSet<NodeName>, SpecError> {
     let own_nodes = network::local_nodes(wanted);
     let (what, fix) = if own_nodes.is_empty() {
-        let addresses = wanted.nodes.values().filter_map(|it| network::host_of(&it.peer_url));
+        let addresses = wanted.nodes.values().filter_map(|node| network::host_of(&node.peer_url));
         let addresses = addresses.collect::<Vec<_>>().join(", ");
         (
             format!("none of {addresses} is an address of this machine"),
@@ -185,6 +190,12 @@ fn find_own_nodes(wanted: &Wanted, may_be_all: bool) -> Result<BTreeSet<NodeName
     } else {
         return Ok(own_nodes);
     };
-    let (path, fix) = ("spec.nodes".to_owned(), fix.to_owned());
-    Err(SpecError { file: String::new(), line: None, path, what, fix })
+
+    Err(SpecError {
+        file: String::new(),
+        line: None,
+        path: "spec.nodes".to_owned(),
+        what,
+        fix: fix.to_owned(),
+    })
 }

@@ -27,6 +27,7 @@ pub(super) async fn check(spec: &ClusterSpec, installation: &Installation) -> Op
     if answers.contains(&true) {
         return None;
     }
+
     Some(Finding::Error(format!(
         "{path}: {what}; {fix}. To join an existing cluster, start one of its hosts first"
     )))

@@ -28,20 +28,20 @@ const MAX_CLOCK_DIFFERENCE_MS: u64 = 2_000;
 pub(super) async fn check(installation: &Installation) -> Vec<Finding> {
     let nodes = installation.wanted.nodes.iter();
     let others = nodes.filter(|(name, _)| !installation.own_nodes.contains(name));
-    join_all(others.map(|(name, node)| check_host(name, node)))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    let findings = join_all(others.map(|(name, node)| check_host(name, node))).await;
+    findings.into_iter().flatten().collect()
 }
 
 async fn check_host(name: &NodeName, node: &WantedNode) -> Option<Finding> {
     let host = host_of(&node.peer_url)?;
     let port_of = |url: &String| url.rsplit_once(':')?.1.parse::<u16>().ok();
     let ports = [AGENT_PORT, port_of(node.client_urls.first()?)?, port_of(&node.peer_url)?];
+
     let results = join_all(ports.map(|port| reach_port(host, port))).await;
-    let failures =
-        ports.iter().zip(results).filter_map(|(port, it)| Some((port.to_string(), it.err()?)));
+    let failures = ports
+        .iter()
+        .zip(results)
+        .filter_map(|(port, result)| Some((port.to_string(), result.err()?)));
     let (blocked_ports, reasons): (Vec<_>, Vec<_>) = failures.unzip();
     if let Some(reason) = reasons.first() {
         return Some(Finding::Warning(format!(

@@ -47,42 +47,51 @@ pub(super) fn check(installation: &Installation) -> Result<Vec<Finding>, RunErro
 
 fn check_once(installation: &Installation) -> Result<Vec<Finding>, RunError> {
     let home = &installation.home;
-    let agent = home.read_up_state()?.map(|it| it.process.pid);
+    let agent = home.read_up_state()?.map(|state| state.process.pid);
     let service = service::agent_pid();
-    let nodes = discover_processes_in(home.dir()).into_iter().map(|it| it.process.pid);
-    let homes: Vec<_> = installation.own_nodes.iter().map(|it| home.node_home(it)).collect();
-    let engines = homes.iter().filter_map(|it| Some(it.etcd_using_data()?.pid));
-    let adopted = installation.adopted.iter().map(|it| it.1.pid);
+    let nodes = discover_processes_in(home.dir()).into_iter().map(|node| node.process.pid);
+    let homes: Vec<_> = installation.own_nodes.iter().map(|node| home.node_home(node)).collect();
+    let engines = homes.iter().filter_map(|home| Some(home.etcd_using_data()?.pid));
+    let adopted = installation.adopted.iter().map(|(_, etcd)| etcd.pid);
     let own_pids: BTreeSet<_> =
         nodes.chain(agent).chain(service).chain(engines).chain(adopted).collect();
 
     let mut findings = Vec::from_iter(check_installed_file(installation));
-    if let Some(pid) = agent.filter(|_| agent != service) {
+    if let Some(pid) = agent
+        && agent != service
+    {
         findings.push(Finding::Error(format!(
             "an agent runs outside of quorate.service; end it with `kill {pid}`, which leaves its \
              node running"
         )));
     }
+
     let mut addresses = listen_addresses(installation);
     // The member's own port is in the way of the same port on all addresses, until it restarts.
-    for node in installation.wanted.nodes.iter().filter(|it| installation.own_nodes.contains(it.0))
-    {
-        for own in node.1.client_urls.iter().filter_map(|it| listen_urls::socket_address(it).ok()) {
-            if find_listening_process(own).is_some_and(|it| own_pids.contains(&it.0)) {
-                addresses.retain(|it| !(it.ip().is_unspecified() && it.port() == own.port()));
+    for (name, node) in &installation.wanted.nodes {
+        if !installation.own_nodes.contains(name) {
+            continue;
+        }
+        for own in node.client_urls.iter().filter_map(|url| listen_urls::socket_address(url).ok()) {
+            if find_listening_process(own).is_some_and(|(pid, _)| own_pids.contains(&pid)) {
+                addresses.retain(|address| {
+                    !(address.ip().is_unspecified() && address.port() == own.port())
+                });
             }
         }
     }
-    findings.extend(addresses.into_iter().filter_map(|it| check_port(it, &own_pids)));
+    findings.extend(addresses.into_iter().filter_map(|address| check_port(address, &own_pids)));
+
     if homes.iter().any(NodeHome::is_released) {
         findings.push(Finding::Note(format!(
             "the member here is released, and stays so until: quorate apply -f {CLUSTER_FILE}"
         )));
     }
-    let was_adopted = homes.iter().any(|it| matches!(it.read_service(), Ok(Some(_))));
+    let was_adopted = homes.iter().any(|home| matches!(home.read_service(), Ok(Some(_))));
     if was_adopted || !installation.adopted.is_empty() || installation.is_standby {
         return Ok(findings);
     }
+
     // Whoever has set this host up beside an etcd should not have to force every upgrade.
     let severity = if is_host_home(home) { Finding::Warning } else { Finding::Error };
     findings.extend(describe_other_etcd(&own_pids).into_iter().map(severity));
@@ -115,13 +124,15 @@ fn check_installed_file(installation: &Installation) -> Option<Finding> {
     }
 
     let old = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
-    let (name, token) = (&old.metadata.name, old.token());
+    let name = &old.metadata.name;
+    let token = old.token();
     if *name != installation.wanted.name || token != installation.wanted.token {
         return Some(Finding::Error(format!(
             "{CLUSTER_FILE} is the file of another cluster, {name} with the token {token:?}; to \
              give that up on this host, run `quorate down` and delete the file"
         )));
     }
+
     (HostSpec::new(&old).ok()?.wanted != installation.wanted).then(|| {
         Finding::Note(format!(
             "the file differs from {CLUSTER_FILE}, so installing it is this host's vote to change \
@@ -187,8 +198,8 @@ fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
 }
 
 fn find_etcd_data() -> Option<PathBuf> {
-    let below = fs::read_dir(ETCD_DIR).ok()?.flatten().map(|it| it.path());
+    let below = fs::read_dir(ETCD_DIR).ok()?.flatten().map(|entry| entry.path());
     let is_of_etcd =
-        |it: &PathBuf| it.join("member/wal").is_dir() && !engine_dir(it).join("store").is_dir();
+        |dir: &PathBuf| dir.join("member/wal").is_dir() && !engine_dir(dir).join("store").is_dir();
     below.chain([PathBuf::from(ETCD_DIR)]).find(is_of_etcd)
 }

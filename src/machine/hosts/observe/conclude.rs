@@ -52,10 +52,13 @@ impl Interpreter {
         let wanted = facts.wanted.with_fallback(rollout.fallback(facts.wanted));
         let facts = Facts { wanted: &wanted, ..facts };
         let Facts { survey, now, .. } = facts;
+
         self.update_contested_learners(survey);
         let places = survey.places.iter().filter(|(name, place)| !facts.is_vacated(name, place));
-        let nodes = places.map(|(name, it)| (name.clone(), self.conclude_node(facts, name, it)));
+        let nodes =
+            places.map(|(name, place)| (name.clone(), self.conclude_node(facts, name, place)));
         let nodes = nodes.collect();
+
         // A founder may vote before the member list shows it as started, and a reinstalled host has
         // no stamp that says so. As an adopted voter, it is never started without data (safety 19).
         let mut record = facts.record.clone();
@@ -63,12 +66,17 @@ impl Interpreter {
             let id_at = |url: &String| founding_member_id([url.as_str()], &founding.token);
             record.adopted.extend(founding.nodes.values().map(id_at));
         }
-        let volume =
-            |(name, it): (&NodeName, _)| Some((name.clone(), survey.node_at(it).ok()?.volume?));
+
+        let volume = |(name, place): (&NodeName, _)| {
+            Some((name.clone(), survey.node_at(place).ok()?.volume?))
+        };
         let volumes = survey.places.iter().filter_map(volume).collect();
-        let tls = survey.places.values().filter_map(|it| survey.node_at(it).ok()?.tls.as_ref());
+        let tls =
+            survey.places.values().filter_map(|place| survey.node_at(place).ok()?.tls.as_ref());
         let tls = tls.collect();
-        let (members, statuses) = (survey.members.clone(), &survey.statuses);
+
+        let members = survey.members.clone();
+        let statuses = &survey.statuses;
         self.history.conclude(
             facts.wanted,
             Readings { now, record, members, nodes, statuses, volumes, tls, rollout },
@@ -77,17 +85,20 @@ impl Interpreter {
 
     fn update_contested_learners(&mut self, survey: &Survey) {
         let Some(list) = survey.members.known() else { return };
-        let is_shared = |it: &&Place| matches!(survey.page_at(it), Err(NoPage::TwoMachines));
-        let is_learner =
-            |id: &MemberId| list.members.iter().any(|it| it.id == *id && it.role == Role::Learner);
+        let is_shared = |place: &&Place| matches!(survey.page_at(place), Err(NoPage::TwoMachines));
+        let is_learner = |id: &MemberId| {
+            list.members.iter().any(|member| member.id == *id && member.role == Role::Learner)
+        };
+
         self.contested_learners
-            .extend(survey.places.values().filter(is_shared).filter_map(|it| it.member));
+            .extend(survey.places.values().filter(is_shared).filter_map(|place| place.member));
         self.contested_learners.retain(is_learner);
     }
 
     fn conclude_node(&mut self, facts: Facts<'_>, name: &NodeName, place: &Place) -> ObservedNode {
         let Facts { survey, now, .. } = facts;
-        let (page, status) = (survey.node_at(place), facts.status_at(name, place));
+        let page = survey.node_at(place);
+        let status = facts.status_at(name, place);
         let homeless_since = self.homeless_since.remove(name).unwrap_or(now);
         let mut node = match (&page, status) {
             (Ok(page), Some(status)) if page.process == Process::Stopped => {
@@ -102,26 +113,30 @@ impl Interpreter {
             (Err(_), Some(status)) => node_without_page(place, status),
             (Err(why), None) => unknown_node(place, why),
         };
+
         let is_given_up = status.is_none() && facts.is_given_up(name, place);
         if let Process::Unknown(why) = &node.process
             && is_given_up
         {
             node = ObservedNode { process: Process::Stopped, ..unknown_node(place, why) };
         }
+
         node.health =
             self.history.assess_health(name, &node.process, status, &survey.statuses, now);
         // A released member is never stopped, so it must not count as silent either. Neither could
         // a stalled one be stopped without its agent.
         let is_unknown = matches!(node.process, Process::Unknown(_))
-            || page.as_ref().map_or(node.health.is_stalled(), |it| it.is_released());
+            || page.as_ref().map_or(node.health.is_stalled(), |page| page.is_released());
         let answers_only_locally =
-            status.is_none() && page.as_ref().is_ok_and(|it| it.answers_locally);
-        let is_contested = place.member.is_some_and(|it| self.contested_learners.contains(&it));
+            status.is_none() && page.as_ref().is_ok_and(|page| page.answers_locally);
+        let is_contested =
+            place.member.is_some_and(|member| self.contested_learners.contains(&member));
         let may_be_starting = answers_only_locally && !is_given_up && !is_contested;
         if is_unknown || may_be_starting || survey.refusals.contains_key(name) {
             self.history.restart_unhealthy_time(name, now);
         }
-        let read_mib = page.as_ref().map_or(0, |it| it.read_mib);
+
+        let read_mib = page.as_ref().map_or(0, |page| page.read_mib);
         let has_quorum = survey.members.known().is_some();
         let since =
             self.history.record_node(name, &node.process, read_mib, node.health, has_quorum, now);
@@ -130,12 +145,14 @@ impl Interpreter {
         if page.is_ok() || status.is_some() {
             node.process_since = since.process;
         }
+
         if let Health::Answers { caught_up, progress_at, .. } = &mut node.health {
             // A learner is not blamed for the time in which its host was silent.
             *progress_at = (*progress_at).max(since.process);
             // A member without an agent gets neither the leadership nor a vote (safety 26).
             if page.is_err() {
-                (*caught_up, *progress_at) = (false, now);
+                *caught_up = false;
+                *progress_at = now;
             }
         }
         node
@@ -157,8 +174,8 @@ impl<'a> Facts<'a> {
 
     /// Whether the agent of a place says that this member was last started there.
     fn has_run(self, place: &Place, member: MemberId) -> bool {
-        let stamp = self.survey.node_at(place).ok().and_then(|it| it.stamp.as_ref());
-        stamp.is_some_and(|it| it.member == member)
+        let stamp = self.survey.node_at(place).ok().and_then(|page| page.stamp.as_ref());
+        stamp.is_some_and(|stamp| stamp.member == member)
     }
 
     /// Whether a place that the spec no longer has is to be left out of the observation: its node
@@ -168,18 +185,23 @@ impl<'a> Facts<'a> {
         if self.wanted.nodes.contains_key(name) {
             return false;
         }
-        if let Some(new) = survey.places.get(&place.node).filter(|_| *name != place.node) {
-            let instance = |it| survey.page_at(it).ok().map(|page| page.instance);
+
+        if *name != place.node
+            && let Some(new) = survey.places.get(&place.node)
+        {
+            let instance = |at| survey.page_at(at).ok().map(|page| page.instance);
             let is_same_machine = instance(place).is_some() && instance(place) == instance(new);
             let is_silent = survey.node_at(place).is_err() && !survey.statuses.contains_key(name);
-            if is_same_machine || is_silent && place.member.is_some_and(|it| self.has_run(new, it))
+            if is_same_machine
+                || is_silent && place.member.is_some_and(|member| self.has_run(new, member))
             {
                 return true;
             }
         }
+
         let list = survey.members.known();
-        let is_removed =
-            list.is_some_and(|it| it.members.iter().all(|m| Some(m.id) != place.member));
+        let is_removed = list
+            .is_some_and(|list| list.members.iter().all(|member| Some(member.id) != place.member));
         is_removed && !survey.is_own(place)
     }
 
@@ -187,15 +209,23 @@ impl<'a> Facts<'a> {
     /// taking the host out of the spec. If the spec has a new address for the node, that has to
     /// answer first, because the same machine may come back there.
     fn is_given_up(self, name: &NodeName, place: &Place) -> bool {
-        let mut listed = self.survey.members.known().into_iter().flat_map(|it| &it.members);
-        if !listed.any(|it| Some(it.id) == place.member) {
+        let mut listed = self.survey.members.known().into_iter().flat_map(|list| &list.members);
+        if !listed.any(|member| Some(member.id) == place.member) {
             return false;
         }
+
         if self.wanted.nodes.contains_key(name) {
-            return self.record.requests.get(name).is_some_and(|it| it.member == place.member);
+            return self
+                .record
+                .requests
+                .get(name)
+                .is_some_and(|request| request.member == place.member);
         }
-        let new = self.survey.places.get(&place.node).filter(|_| *name != place.node);
-        new.is_none_or(|it| self.survey.node_at(it).is_ok())
+        if *name == place.node {
+            return true;
+        }
+        let new = self.survey.places.get(&place.node);
+        new.is_none_or(|new| self.survey.node_at(new).is_ok())
     }
 
     fn node_from_page(self, name: &NodeName, place: &Place, page: &NodePage) -> ObservedNode {
@@ -207,26 +237,30 @@ impl<'a> Facts<'a> {
             let is_asked = page.program.is_some()
                 && self.wanted.rollout.asks_for_restart(page.restarted_at.as_deref());
             page.etcd.needs_restart(self.wanted)
-                || started.map_or(runs, |it| {
-                    is_asked || page.has_newer_program || it.differ_from(&wanted)
+                || started.map_or(runs, |started| {
+                    is_asked || page.has_newer_program || started.differ_from(&wanted)
                 })
         };
-        let founding = self.record.founding.as_ref().filter(|_| survey.members.known().is_some());
-        let process = if founding.is_some_and(|it| page.resumes_founding(it.id)) {
-            // Its agent is about to start it, so its empty disk is no evidence.
-            Process::Preparing
-        } else {
-            page.process.clone()
-        };
+
+        let has_quorum = survey.members.known().is_some();
+        let founding = self.record.founding.as_ref();
+        let process =
+            if has_quorum && founding.is_some_and(|founding| page.resumes_founding(founding.id)) {
+                // Its agent is about to start it, so its empty disk is no evidence.
+                Process::Preparing
+            } else {
+                page.process.clone()
+            };
+
         let last_known_url = || place.member.map(|_| place.peer_url.clone());
         ObservedNode {
             stamp: page.stamp.clone(),
             promised: page.promised,
-            exit: page.exit.clone().map(|it| Exit {
-                kind: it.kind(),
-                member: it.member,
-                at: Timestamp(self.now.0.saturating_sub(it.age_ms)),
-                detail: it.detail,
+            exit: page.exit.clone().map(|exit| Exit {
+                kind: exit.kind(),
+                member: exit.member,
+                at: Timestamp(self.now.0.saturating_sub(exit.age_ms)),
+                detail: exit.detail,
             }),
             data_gone: page.data_gone,
             etcd: page.etcd,
@@ -234,8 +268,11 @@ impl<'a> Facts<'a> {
             engine_refusal: page.engine_refusal.clone(),
             awaits_machine: false,
             unreachable_since: None,
-            peer_url: started.and_then(|it| it.peer_urls.first().cloned()).or_else(last_known_url),
-            outdated: is_outdated && page.service.is_none_or(|it| it == ServiceState::Managed),
+            peer_url: started
+                .and_then(|started| started.peer_urls.first().cloned())
+                .or_else(last_known_url),
+            outdated: is_outdated
+                && page.service.is_none_or(|state| state == ServiceState::Managed),
             ..bare_node(place, process, page.disk.clone())
         }
     }

@@ -20,37 +20,42 @@ impl HostObserver {
     pub fn platform(&self, observation: &HostObservation) -> Platform {
         let survey = &observation.survey;
         let elsewhere = survey.places.iter().filter(|(_, place)| !survey.is_own(place));
-        let other_hosts = elsewhere.map(|(node, it)| (node.clone(), it.address.clone())).collect();
+        let other_hosts =
+            elsewhere.map(|(node, place)| (node.clone(), place.address.clone())).collect();
         Platform::Hosts(Home { other_hosts, ..self.home.paths() })
     }
 
     /// All facts but the services and the state of this host's agent. `file_problem` is the error of
     /// this host's cluster file.
     pub fn facts(&self, observation: &HostObservation, file_problem: Option<&str>) -> Facts {
-        let (spec, survey) = (self.spec(), &observation.survey);
+        let spec = self.spec();
+        let survey = &observation.survey;
         let views = self.host_views(observation);
+
         // The error of a host with a node is on its page, like that of any other.
-        let file_problem = file_problem.filter(|_| !views.iter().any(|it| it.this_host));
-        let mut pages = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
-        let unsafe_spec = spec.given.check_with_defaults_on_hosts(&spec.wanted).err();
-        let unsafe_spec = unsafe_spec.as_ref().filter(|_| !self.knows_cluster()).map(Fault::from);
+        let has_node = views.iter().any(|view| view.this_host);
+        let file_fault = if has_node { None } else { file_problem.map(Fault::without_fix) };
+        let spec_error = spec.given.check_with_defaults_on_hosts(&spec.wanted).err();
+        let unsafe_spec =
+            if self.knows_cluster() { None } else { spec_error.as_ref().map(Fault::from) };
+
+        let elsewhere =
+            survey.pages.iter().filter(|(address, _)| !survey.own_addresses.contains(*address));
+        let mut readable_pages = elsewhere.filter_map(|(_, page)| page.as_ref().ok());
+        let has_quorum_elsewhere = readable_pages.any(|page| page.has_quorum && page.is_current());
+
         Facts {
             platform: self.platform(observation),
             is_paused: spec.is_paused,
             awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
-            refused_specs: file_problem
-                .map(Fault::without_fix)
-                .into_iter()
-                .chain(unsafe_spec)
-                .collect(),
+            refused_specs: file_fault.into_iter().chain(unsafe_spec).collect(),
             kept_sections: self.kept_sections(),
             lacks_tls_choice: spec.given.tls.is_none(),
             machines: machines(survey),
             away_since: silent_since(survey, observation.observed.now),
             hosts: HostFacts {
-                hosts: views.into_iter().filter_map(|it| describe_host(survey, it)).collect(),
-                has_quorum_elsewhere: pages
-                    .any(|it| it.1.as_ref().is_ok_and(|it| it.has_quorum && it.is_current())),
+                hosts: views.into_iter().filter_map(|view| describe_host(survey, view)).collect(),
+                has_quorum_elsewhere,
                 reported_obstacle: None,
             },
             ..Facts::default()
@@ -65,12 +70,13 @@ fn describe_host(survey: &Survey, view: HostView) -> Option<Host> {
     if page.is_some() {
         faults.extend(closed_port(survey, &node));
     }
-    let services = page.map(|it| ServiceStatus {
-        tls: Some(TlsStatus { faults: it.tls_faults.clone(), ..TlsStatus::default() }),
+
+    let services = page.map(|page| ServiceStatus {
+        tls: Some(TlsStatus { faults: page.tls_faults.clone(), ..TlsStatus::default() }),
         auth: None,
-        backup: it.backup.clone(),
+        backup: page.backup.clone(),
     });
-    let clock_ms = page.and_then(|it| it.clock_ms);
+    let clock_ms = page.and_then(|page| page.clock_ms);
     Some(Host { node, address, clock_ms, services: services.unwrap_or_default(), faults })
 }
 
@@ -78,9 +84,9 @@ fn describe_host(survey: &Survey, view: HostView) -> Option<Host> {
 /// learns of its firewall only in this way.
 fn closed_port(survey: &Survey, node: &NodeName) -> Option<HostFault> {
     survey.pages.iter().find_map(|(from, page)| {
-        let page = page.as_ref().ok().filter(|it| it.is_current())?;
-        let (port, from) =
-            (page.unanswered.get(node).filter(|it| it.age_ms >= UNREACHABLE_MS)?, from.clone());
+        let page = page.as_ref().ok().filter(|page| page.is_current())?;
+        let port = page.unanswered.get(node).filter(|port| port.age_ms >= UNREACHABLE_MS)?;
+        let from = from.clone();
         Some(if port.is_slow {
             HostFault::TooFar(from)
         } else {
@@ -94,10 +100,15 @@ fn machines(survey: &Survey) -> BTreeMap<NodeName, String> {
     let machine = |place: &Place| {
         let instance = survey.page_at(place).ok()?.instance;
         let mut pages = survey.pages.iter();
-        pages.find(|(_, page)| page.as_ref().is_ok_and(|it| it.instance == instance)).map(|it| it.0)
+        let (address, _) =
+            pages.find(|(_, page)| page.as_ref().is_ok_and(|page| page.instance == instance))?;
+        Some(address)
     };
+
     let places = survey.places.iter();
-    places.map(|(node, it)| (node.clone(), machine(it).unwrap_or(&it.address).clone())).collect()
+    places
+        .map(|(node, place)| (node.clone(), machine(place).unwrap_or(&place.address).clone()))
+        .collect()
 }
 
 /// Since when no agent has heard of the nodes of hosts that are off. The observation does not count
@@ -105,7 +116,8 @@ fn machines(survey: &Survey) -> BTreeMap<NodeName, String> {
 fn silent_since(survey: &Survey, now: Timestamp) -> BTreeMap<NodeName, Timestamp> {
     let off = survey.places.iter().filter(|(node, _)| !survey.statuses.contains_key(node));
     let times = off.filter_map(|(node, place)| {
-        let silent_ms = survey.pages().filter_map(|it| it.silent_ms.get(&place.address)).max()?;
+        let silent_ms =
+            survey.pages().filter_map(|page| page.silent_ms.get(&place.address)).max()?;
         Some((node.clone(), Timestamp(now.0.saturating_sub(*silent_ms))))
     });
     times.collect()
@@ -123,11 +135,14 @@ mod tests {
     /// The survey of the nodes `a`, `b` and `c`, each at the address that is its name in capitals.
     fn survey(pages: [Value; 3]) -> Survey {
         let place = |node: &str| {
-            let (node, address) = (NodeName(node.to_owned()), node.to_uppercase());
-            let [peer_url, client_url] = [2380, 2379].map(|it| format!("http://{address}:{it}"));
+            let address = node.to_uppercase();
+            let node = NodeName(node.to_owned());
+            let [peer_url, client_url] =
+                [2380, 2379].map(|port| format!("http://{address}:{port}"));
             (node.clone(), Place { node, address, peer_url, client_url, member: None })
         };
-        let pages = pages.map(|it| Ok(serde_json::from_value(it).unwrap()));
+
+        let pages = pages.map(|page| Ok(serde_json::from_value(page).unwrap()));
         Survey {
             begun_at: Timestamp::default(),
             places: ["a", "b", "c"].map(place).into(),

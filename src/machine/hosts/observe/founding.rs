@@ -15,23 +15,27 @@ pub(crate) fn next_step(
     recorded: Option<&Founding>,
     survey: &Survey,
 ) -> FoundingStep {
-    let places: Vec<_> = file.wanted.nodes.keys().filter_map(|it| survey.places.get(it)).collect();
+    let places: Vec<_> =
+        file.wanted.nodes.keys().filter_map(|node| survey.places.get(node)).collect();
     let hosts = places.iter().map(|place| {
-        let is_for_file = |it: &&HostPage| it.spec.as_ref().is_some_and(|it| it.text == file.text);
-        let (page, node) =
-            (survey.page_at(place).ok().filter(is_for_file), survey.node_at(place).ok());
+        let is_for_file =
+            |page: &&HostPage| page.spec.as_ref().is_some_and(|spec| spec.text == file.text);
+        let page = survey.page_at(place).ok().filter(is_for_file);
+        let node = survey.node_at(place).ok();
         FoundingHost {
             node: &place.node,
             is_own: survey.is_own(place),
-            disk: node.map(|it| &it.disk),
-            is_stopped: node.is_some_and(|it| it.process == Process::Stopped),
-            founding: page.and_then(|it| it.founding.as_ref()),
+            disk: node.map(|node| &node.disk),
+            is_stopped: node.is_some_and(|node| node.process == Process::Stopped),
+            founding: page.and_then(|page| page.founding.as_ref()),
         }
     });
+
+    let running = survey.own_nodes.iter().find(|(_, node)| node.process != Process::Stopped);
     let situation = FoundingSituation {
         hosts: hosts.collect(),
         objections: find_objections(file, recorded, &places, survey),
-        running: survey.own_nodes.iter().find(|it| it.1.process != Process::Stopped).map(|it| it.0),
+        running: running.map(|(name, _)| name),
         adopted: file.adopted_cluster,
     };
     situation.next_step(&file.wanted)
@@ -50,22 +54,28 @@ fn find_objections(
             reasons.push(format!("{} at {}: {why}", place.node, place.address));
         }
     }
-    let has_promised = survey.own_nodes.values().any(|it| it.promised.is_some());
-    for (node, url) in recorded.filter(|_| has_promised).into_iter().flat_map(|it| &it.nodes) {
-        let address = host_of(url).unwrap_or_default();
-        let is_dropped = places.iter().all(|it| it.address != address);
-        if is_dropped && !survey.pages.get(address).is_some_and(Result::is_ok) {
-            reasons.push(format!("{node} at {address}: it may have started with an earlier file"));
+
+    let has_promised = survey.own_nodes.values().any(|node| node.promised.is_some());
+    if has_promised && let Some(recorded) = recorded {
+        for (node, url) in &recorded.nodes {
+            let address = host_of(url).unwrap_or_default();
+            let is_dropped = places.iter().all(|place| place.address != address);
+            if is_dropped && !survey.pages.get(address).is_some_and(Result::is_ok) {
+                reasons
+                    .push(format!("{node} at {address}: it may have started with an earlier file"));
+            }
         }
     }
+
     if places.len() < file.wanted.nodes.len() {
         reasons.push("not all hosts of the file were asked yet".to_owned());
     }
     // The agent does not refuse such a file, with which it may still join a cluster that exists.
-    reasons.extend(file.given.check_with_defaults_on_hosts(&file.wanted).err().map(|error| {
-        let SpecError { path, what, fix, .. } = error;
-        format!("{path}: {what}; {fix}")
-    }));
+    if let Err(SpecError { path, what, fix, .. }) =
+        file.given.check_with_defaults_on_hosts(&file.wanted)
+    {
+        reasons.push(format!("{path}: {what}; {fix}"));
+    }
     if file.is_paused {
         reasons.push("spec.paused is true".to_owned());
     }
@@ -78,25 +88,28 @@ fn check_host(file: &HostSpec, place: &Place, survey: &Survey) -> Result<(), Str
     if let Some(why) = page.founding_veto.as_ref().or(page.file_problem.as_ref()) {
         return Err(why.clone());
     }
-    let text = page.file.as_ref().map_or("", |it| &it.text);
+
+    let text = page.file.as_ref().map_or("", |proposal| &proposal.text);
     if text != file.text {
         let difference = crate::machine::hosts::spec::describe_difference(text, &file.text);
         return Err(format!(
             "its file differs from this host's ({difference}); make them the same"
         ));
     }
-    if page.is_upstream && survey.pages().any(|it| !it.is_upstream) {
+
+    if page.is_upstream && survey.pages().any(|other| !other.is_upstream) {
         return Err("it runs an upstream etcd and others do not; give all the same --engine".into());
     }
     if file.first_stage().uses_tls()
-        && survey.pages().any(|it| it.issuing_ca() != page.issuing_ca())
+        && survey.pages().any(|other| other.issuing_ca() != page.issuing_ca())
     {
-        return Err(if survey.pages().all(|it| it.issuing_ca().is_some()) {
+        return Err(if survey.pages().all(|other| other.issuing_ca().is_some()) {
             "the hosts do not all have the same CA; copy it again".into()
         } else {
             "not all hosts have their certificates yet".into()
         });
     }
+
     let node = survey.node_at(place)?;
     match (&node.process, &node.disk) {
         _ if file.adopted_cluster.is_some() => {

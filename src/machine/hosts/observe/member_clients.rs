@@ -55,9 +55,9 @@ impl MemberClients {
 
     /// A client with the same identity and a login of its own, so that it can call another cluster.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Client {
-        self.for_list
-            .with_timeout(timeout)
-            .with_credentials(self.password.as_ref().map(|it| Credentials::new("root", it)))
+        self.for_list.with_timeout(timeout).with_credentials(
+            self.password.as_ref().map(|password| Credentials::new("root", password)),
+        )
     }
 
     /// Calls the members with this certificate from now on.
@@ -76,12 +76,15 @@ impl MemberClients {
 
     /// Logs in with the password in this file from now on.
     pub(crate) fn load_password(&mut self, file: Option<&str>) {
-        let read = file.map(read_password).transpose().map_err(|it| it.to_string());
-        let read = read.map(|it| it.map(quorate_reconcile::auth::Password::into_text));
+        let read = file.map(read_password).transpose().map_err(|error| error.to_string());
+        let read = read.map(|password| password.map(quorate_reconcile::auth::Password::into_text));
         self.password_problem =
             read.as_ref().err().map(|why| format!("spec.hosts.rootPasswordFile: {why}"));
-        let Some(password) = read.ok().filter(|it| *it != self.password) else { return };
-        self.credentials = password.as_ref().map(|it| Credentials::new("root", it));
+
+        let Some(password) = read.ok().filter(|password| *password != self.password) else {
+            return;
+        };
+        self.credentials = password.as_ref().map(|password| Credentials::new("root", password));
         self.password = password;
         self.for_list = self.for_list.clone().with_credentials(self.credentials.clone());
         self.derive_status_client();
@@ -94,13 +97,15 @@ impl MemberClients {
         limit: TimeLimit,
     ) -> Vec<Result<Status, ClientError>> {
         let client = self.for_status.sharing_connections(limit);
-        let read = || join_all(urls.iter().map(|it| client.status(it)));
+        let read = || join_all(urls.iter().map(|url| client.status(url)));
         let answers = read().await;
-        let mut refusals = answers.iter().filter_map(|it| it.as_ref().err()?.refusal());
-        if self.credentials.is_none()
-            || !refusals.any(|it| matches!(it, Refusal::AuthRequired | Refusal::PermissionDenied))
-        {
-            (self.is_login_unanswered, self.login_refusal) = (false, None);
+
+        let mut refusals = answers.iter().filter_map(|answer| answer.as_ref().err()?.refusal());
+        let needs_login = refusals
+            .any(|refusal| matches!(refusal, Refusal::AuthRequired | Refusal::PermissionDenied));
+        if self.credentials.is_none() || !needs_login {
+            self.is_login_unanswered = false;
+            self.login_refusal = None;
         } else if self.logged_in_at.is_none_or(|at| Clock.steady_now().since(at) >= LOGIN_PAUSE_MS)
         {
             let login = self.for_list.log_in_anywhere(urls).await;

@@ -26,17 +26,26 @@ pub(crate) fn merge_record(
     now: Timestamp,
 ) {
     let time_of = |age_ms: u64| Timestamp(now.0.saturating_sub(age_ms));
-    for entry in page.ledger.iter().filter(|it| it.age_ms < LEDGER_WINDOW_MS) {
-        if !record.ledger.iter().any(|it| it.member == entry.member && it.what == entry.what) {
-            record.ledger.retain(|it| now.since(it.at) <= LEDGER_WINDOW_MS);
-            let (node, at) = (entry.node.clone(), time_of(entry.age_ms));
+    for entry in page.ledger.iter().filter(|entry| entry.age_ms < LEDGER_WINDOW_MS) {
+        if !record
+            .ledger
+            .iter()
+            .any(|known| known.member == entry.member && known.what == entry.what)
+        {
+            record.ledger.retain(|known| now.since(known.at) <= LEDGER_WINDOW_MS);
+            let node = entry.node.clone();
+            let at = time_of(entry.age_ms);
             record.ledger.push(LedgerEntry { node, member: entry.member, at, what: entry.what });
         }
     }
+
     record.adopted.extend(&page.adopted);
+
     // Of two requests for a node, the one for its present member wins whatever their ages are,
     // because an age is wrong if a clock was set while its agent was down.
-    let rank = |it: &ReplaceRequest| (it.member.is_some_and(|id| members.contains_key(&id)), it.at);
+    let rank = |request: &ReplaceRequest| {
+        (request.member.is_some_and(|id| members.contains_key(&id)), request.at)
+    };
     for (node, request) in &page.requests {
         let other = ReplaceRequest { member: request.member, at: time_of(request.age_ms) };
         let own = record.requests.entry(node.clone()).or_insert(other);
@@ -50,12 +59,17 @@ pub(crate) fn merge_record(
 /// removed.
 pub(crate) fn merge_members(members: &mut KnownMembers, page: &HostPage, survey: &Survey) {
     for (id, other) in &page.members {
-        if survey.members.known().is_some_and(|list| list.members.iter().all(|it| it.id != *id)) {
+        if survey
+            .members
+            .known()
+            .is_some_and(|list| list.members.iter().all(|member| member.id != *id))
+        {
             continue;
         }
+
         let own = members.entry(*id).or_insert_with(|| other.clone());
         // The index of a member that answers is taken from its own status.
-        if survey.statuses.values().all(|it| it.member != *id) {
+        if survey.statuses.values().all(|status| status.member != *id) {
             own.acknowledged_index = own.acknowledged_index.max(other.acknowledged_index);
         }
     }
@@ -77,10 +91,12 @@ impl MemberTracker {
         observed: &Observed,
     ) {
         update_places(members, wanted, survey, observed);
+
         let has_quorum = survey.members.known().is_some();
         let earlier = std::mem::take(&mut self.reported);
         for status in survey.statuses.values() {
             let Some(member) = members.get_mut(&status.member) else { continue };
+
             // The commit index would not do: a member that catches up knows it before it has the
             // entries.
             let latest = (status.applied_index, observed.now);
@@ -89,15 +105,16 @@ impl MemberTracker {
                 self.reported.insert(status.member, (index, at));
                 continue;
             }
+
             self.reported.insert(status.member, latest);
             // The index may go down only together with that of a whole quorum, which happens if a
             // person has put older data back on all hosts.
             let is_behind =
-                survey.statuses.values().any(|it| it.raft_index >= member.acknowledged_index);
+                survey.statuses.values().any(|other| other.raft_index >= member.acknowledged_index);
             let has_leader_answered =
-                survey.statuses.values().any(|it| it.leader == Some(it.member));
-            if index > member.acknowledged_index || has_quorum && has_leader_answered && !is_behind
-            {
+                survey.statuses.values().any(|other| other.leader == Some(other.member));
+            let has_quorum_gone_back = has_quorum && has_leader_answered && !is_behind;
+            if index > member.acknowledged_index || has_quorum_gone_back {
                 member.acknowledged_index = index.min(status.applied_index);
             }
         }
@@ -116,14 +133,15 @@ fn update_places(
     let Some(list) = survey.members.known() else { return };
     for (name, place) in &survey.places {
         let Some(id) = member_of(wanted, observed, name) else { continue };
-        let peer_url = observed.nodes.get(name).and_then(|it| it.peer_url.clone());
+        let peer_url = observed.nodes.get(name).and_then(|node| node.peer_url.clone());
         let member = KnownMember {
             node: place.node.clone(),
             peer_url: peer_url.unwrap_or_else(|| place.peer_url.clone()),
             client_url: place.client_url.clone(),
-            acknowledged_index: members.get(&id).map_or(0, |it| it.acknowledged_index),
+            acknowledged_index: members.get(&id).map_or(0, |known| known.acknowledged_index),
         };
         members.insert(id, member);
     }
-    members.retain(|id, _| list.members.iter().any(|it| it.id == *id));
+
+    members.retain(|id, _| list.members.iter().any(|member| member.id == *id));
 }

@@ -62,8 +62,12 @@ impl HostObservation {
                 ));
             }
         }
+
+        let tls = spec.wanted.options.tls.as_ref();
+        let needs_renewals =
+            tls.is_some_and(|tls| tls.stage.peer_identity != PeerIdentity::Adopted);
         match self.next_step(&spec.wanted) {
-            _ if spec.wanted.options.tls.as_ref().is_some_and(|it| it.stage.peer_identity != PeerIdentity::Adopted) => {
+_ if needs_renewals => {
                 Err("nobody would renew its certificates; go back to the adopted ones, or take tls out of the spec"
                     .to_owned())
             }
@@ -75,20 +79,30 @@ impl HostObservation {
 
     /// What both an agent and a command know besides the planner's observation.
     pub(crate) fn situation(&self, wanted: &Wanted) -> AgentSituation {
-        let (survey, voters) = (&self.survey, self.survey.voters());
-        let mut places = wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+        let survey = &self.survey;
+        let mut places = wanted.nodes.keys().filter_map(|node| survey.places.get(node));
+        let has_silent_newcomer =
+            places.any(|place| place.member.is_none() && survey.node_at(place).is_err());
+
+        let voters = survey.voters();
         let stopped = survey.places.iter().filter_map(|(name, place)| {
-            let node = survey.node_at(place).ok().filter(|it| it.process == Process::Stopped)?;
-            let (peer_url, client_urls) = (place.peer_url.clone(), vec![place.client_url.clone()]);
-            matches!(&node.disk, Disk::Holds(it) if voters.contains(&it.member))
-                .then(|| (name.clone(), WantedNode { peer_url, client_urls }))
+            let node = survey.node_at(place).ok()?;
+            let holds_voter =
+                matches!(&node.disk, Disk::Holds(owner) if voters.contains(&owner.member));
+            if node.process != Process::Stopped || !holds_voter {
+                return None;
+            }
+
+            let peer_url = place.peer_url.clone();
+            let client_urls = vec![place.client_url.clone()];
+            Some((name.clone(), WantedNode { peer_url, client_urls }))
         });
-        let founding = self.founding_step.as_ref().map(|it| it.to_step(wanted));
+
+        let founding = self.founding_step.as_ref().map(|step| step.to_step(wanted));
         AgentSituation {
             outside: founding.or(self.rejoin.as_ref().map(Rejoin::to_step)),
             last_peer_urls: last_peer_urls(wanted, survey),
-            has_silent_newcomer: places
-                .any(|it| it.member.is_none() && survey.node_at(it).is_err()),
+            has_silent_newcomer,
             stopped_voters: stopped.collect(),
             ..AgentSituation::default()
         }
@@ -97,8 +111,10 @@ impl HostObservation {
     /// The state of the backup job of another host, if possible of one that works.
     pub fn backup_elsewhere(&self) -> Option<BackupStatus> {
         let Survey { pages, own_addresses, .. } = &self.survey;
-        let others = pages.iter().filter(|it| !own_addresses.contains(it.0));
-        others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready)
+        let others = pages.iter().filter(|(address, _)| !own_addresses.contains(*address));
+        others
+            .filter_map(|(_, page)| page.as_ref().ok()?.backup.clone())
+            .max_by_key(|backup| backup.ready)
     }
 
     /// The answers of the members to a Status call.
@@ -124,8 +140,11 @@ impl BorrowMut<Observed> for HostObservation {
 
 /// The peer URLs with which the nodes were last started on their hosts; none if a quorum answers.
 pub(crate) fn last_peer_urls(wanted: &Wanted, survey: &Survey) -> BTreeMap<NodeName, String> {
-    let nodes = wanted.nodes.iter().filter(|_| survey.members.known().is_none());
-    let urls = nodes.filter_map(|(name, node)| {
+    if survey.members.known().is_some() {
+        return BTreeMap::new();
+    }
+
+    let urls = wanted.nodes.iter().filter_map(|(name, node)| {
         let page = survey.node_at(survey.places.get(name)?).ok()?;
         let url = page.started_with.as_ref()?.peer_urls.first()?;
         (host_of(url) == host_of(&node.peer_url)).then(|| (name.clone(), url.clone()))

@@ -79,15 +79,16 @@ impl HostObserver {
     pub fn open(home: ClusterHome) -> Result<HostObserver, HostError> {
         let host =
             HostFile::read(&home)?.ok_or_else(|| HostError::NoHome(home.dir().to_owned()))?;
-        let spec = HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |it| &it.text))?;
+        let spec = HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |spec| &spec.text))?;
         let mut source = PageSource::new(OwnNodes::new(home.clone()));
         source.nodes.is_releasing = spec.is_releasing;
+
         let mut observer = HostObserver {
             spec,
             certificates: Certificates::default(),
             agents: AgentClient::new(),
             newer_log: None,
-            record: home.read_record()?.map(|it| it.record).unwrap_or_default(),
+            record: home.read_record()?.map(|file| file.record).unwrap_or_default(),
             home,
             host,
             source: Arc::new(Mutex::new(source)),
@@ -112,8 +113,8 @@ impl HostObserver {
     pub(crate) fn progress(&self) -> Progress {
         // The lead agent has a new spec in force for a moment before it has read it, with the same progress.
         let in_force =
-            self.host.spec.as_ref().filter(|it| self.is_founded || it.text == self.spec.text);
-        in_force.map_or_else(|| self.spec.to_first().progress, |it| it.progress.clone())
+            self.host.spec.as_ref().filter(|spec| self.is_founded || spec.text == self.spec.text);
+        in_force.map_or_else(|| self.spec.to_first().progress, |spec| spec.progress.clone())
     }
 
     /// The defaults of the cluster, or of the one that this host is about to found or adopt.
@@ -151,10 +152,12 @@ impl HostObserver {
         self.spec.wanted.follow_defaults(defaults);
         let default_quota = self.default_quota_bytes();
         self.spec.wanted.follow_default_quota(&self.spec.given, default_quota);
+
         let Progress { stage, rollout, .. } = self.progress();
         self.spec.wanted.follow_standby_record(rollout.standby.as_ref());
         self.agents.requires_tls = stage.peer == TlsMode::Required;
         self.spec.wanted = self.home.wanted_in_stage(&self.spec.wanted, &stage);
+
         self.spec.wanted.is_restored = match &self.record.founding {
             Some(founding) if self.is_founded => {
                 founding.is_restore() && founding.cluster.is_none()
@@ -178,8 +181,8 @@ impl HostObserver {
     /// are locked out could put no other spec in force.
     fn load_password(&mut self) {
         let differs = self.spec.adopted_cluster.is_some() && self.host.file.text != self.spec.text;
-        let file = differs.then(|| HostSpec::parse(&self.host.file.text).ok()).flatten();
-        let proposed = file.as_ref().and_then(|it| it.given.root_password_file());
+        let file = if differs { HostSpec::parse(&self.host.file.text).ok() } else { None };
+        let proposed = file.as_ref().and_then(|file| file.given.root_password_file());
         self.surveyor.clients.load_password(self.spec.given.root_password_file().or(proposed));
     }
 
@@ -237,12 +240,14 @@ impl HostObserver {
         let mut wanted = wanted.clone();
         wanted.follow_standby_record(self.progress().rollout.standby.as_ref());
         let mut observation = self.observe_for(Some(&wanted), PATIENT_TIMEOUT.into()).await?;
+
         for (name, node) in &mut observation.observed.nodes {
             // Any file takes a release back, which restarts the members.
             node.outdated |= self.spec.is_releasing;
             let is_new = self.spec.wanted.nodes.get(name) != wanted.nodes.get(name);
             if is_new && node.peer_url.is_none() && matches!(node.process, Process::Unknown(_)) {
-                (node.process, node.disk) = (Process::Stopped, Disk::Empty);
+                node.process = Process::Stopped;
+                node.disk = Disk::Empty;
             }
         }
         Ok(observation)
@@ -256,15 +261,19 @@ impl HostObserver {
     ) -> Result<HostObservation, HostError> {
         self.load_certificates();
         self.load_password();
+
         let mut surveys = 0;
         let survey = loop {
             self.update_own_addresses().await?;
-            let before = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
+            let before =
+                (self.spec.text.clone(), self.record.founding.as_ref().map(|founding| founding.id));
             let survey = self.survey(wanted, limit).await;
             self.learn_from(&survey)?;
             self.complete_progress(&survey);
             surveys += 1;
-            let after = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
+
+            let after =
+                (self.spec.text.clone(), self.record.founding.as_ref().map(|founding| founding.id));
             let places = self.places(wanted, &survey.own_nodes);
             if before == after && places == survey.places || surveys == MAX_SURVEYS {
                 break survey;
@@ -276,6 +285,7 @@ impl HostObserver {
             Facts { wanted, record: &self.record, survey: &survey, now: Clock.steady_now() };
         let rollout = RolloutReadings { releases, ..self.read_rollout(wanted, &survey) };
         let mut observed = self.interpreter.conclude(facts, rollout);
+
         for page in survey.pages() {
             observed.upkeep.hashes.corrupt.extend(&page.hashes.corrupt);
             observed.upkeep.hashes.is_undecided |= page.hashes.is_undecided;
@@ -283,11 +293,12 @@ impl HostObserver {
                 page.is_retention_beside_kubernetes;
             observed.upkeep.hashing = observed.upkeep.hashing.take().or(page.hashing.clone());
             // A job that hangs still reports its last revision, while another host's has taken over.
-            let stored = page.backup.as_ref().and_then(|it| it.restorable_revision);
+            let stored = page.backup.as_ref().and_then(|backup| backup.restorable_revision);
             let archived = &mut observed.upkeep.compaction.archived_revision;
             *archived = stored.max(*archived);
         }
         self.tracker.update(&mut self.host.members, wanted, &survey, &observed);
+
         let founding = self.record.founding.as_ref();
         let founding_step =
             (!self.is_founded).then(|| founding::next_step(&self.spec, founding, &survey));
@@ -312,12 +323,14 @@ impl HostObserver {
     /// have done so with a newer one. No later lead agent then goes back to an older spec (safety
     /// 33).
     fn check_spec_committed(&mut self, survey: &Survey) -> bool {
-        let (own, voters) = (self.host.spec.as_ref().map(NumberedSpec::rank), survey.voters());
-        let pages = voters.iter().filter_map(|it| survey.page_of(*it));
+        let own = self.host.spec.as_ref().map(NumberedSpec::rank);
+        let voters = survey.voters();
+        let pages = voters.iter().filter_map(|voter| survey.page_of(*voter));
         let stored = pages.filter(|page| page.spec_rank() == own).count();
         if stored >= quorum(voters.len()) {
             self.committed_spec = own;
         }
+
         // Half of the voters overlap with every majority, so they would show a newer spec. This
         // lets a replacement go on if one of the two remaining voters loses its agent.
         self.committed_spec == own
@@ -332,7 +345,7 @@ impl HostObserver {
     ///
     /// The request cannot be written into the home.
     pub fn request_spec(&self, spec: &HostSpec, process: ProcessRef) -> Result<(), HostError> {
-        let against = self.host.spec.as_ref().map(|it| it.number);
+        let against = self.host.spec.as_ref().map(|in_force| in_force.number);
         let proposal = Proposal { text: spec.text.clone(), against };
         Ok(ApplyRequest { process, proposal }.write(&self.home)?)
     }
@@ -340,8 +353,10 @@ impl HostObserver {
     /// Takes the record of another cluster, and forgets what was observed of the present one.
     pub(crate) fn begin_with(&mut self, record: ClusterRecord) {
         self.record = record;
-        (self.committed_spec, self.newer_log) = (None, None);
-        (self.interpreter, self.tracker) = Default::default();
+        self.committed_spec = None;
+        self.newer_log = None;
+        self.interpreter = Interpreter::default();
+        self.tracker = MemberTracker::default();
         self.source.lock().authority = Authority::default();
     }
 
@@ -355,7 +370,9 @@ impl HostObserver {
         if self.addresses_checked_at.is_some_and(|at| now.since(at) < ADDRESS_CHECK_INTERVAL_MS) {
             return Ok(());
         }
-        let (home, wanted) = (self.home.clone(), self.spec.wanted.clone());
+
+        let home = self.home.clone();
+        let wanted = self.spec.wanted.clone();
         let addresses =
             tokio::task::spawn_blocking(move || find_own_addresses(&home, &wanted)).await??;
         self.addresses_checked_at = (!addresses.is_empty()).then(|| Clock.steady_now());
@@ -367,7 +384,8 @@ impl HostObserver {
         let wanted = wanted.unwrap_or(&self.spec.wanted);
         let mut places = find_places(wanted, &self.host.members, own_nodes);
         for (name, url) in &self.client_urls {
-            if let Some(place) = places.get_mut(name).filter(|it| host_of(url) == Some(&it.address))
+            if let Some(place) = places.get_mut(name)
+                && host_of(url) == Some(&place.address)
             {
                 place.client_url.clone_from(url);
             }
@@ -380,11 +398,13 @@ impl HostObserver {
         let (own_page, own_nodes, own_addresses) = {
             let mut source = self.source.lock();
             let page = source.page();
-            let nodes = page.as_ref().map_or_else(|| source.nodes.read(), |it| it.nodes.clone());
+            let nodes =
+                page.as_ref().map_or_else(|| source.nodes.read(), |page| page.nodes.clone());
             (page, nodes, source.nodes.addresses.values().cloned().collect())
         };
+
         let founding = self.record.founding.as_ref();
-        self.is_founded = founding.is_some_and(|it| it.cluster.is_some())
+        self.is_founded = founding.is_some_and(|founding| founding.cluster.is_some())
             || own_nodes.values().any(NodePage::may_have_run);
         let scope = SurveyScope {
             wanted: wanted.unwrap_or(&self.spec.wanted),
@@ -409,13 +429,15 @@ impl HostObserver {
             (host_of(&url) == Some(&place.address)).then(|| (name.clone(), url))
         });
         self.client_urls = client_urls.collect();
+
         self.learn_founding(survey);
         if !self.is_founded && self.host.unmanaged_member.is_none() {
             self.host.unmanaged_member.clone_from(&survey.unmanaged_member);
         }
-        let id_of = |founding: Option<&Founding>| founding.map(|it| it.id);
+
+        let id_of = |founding: Option<&Founding>| founding.map(|founding| founding.id);
         let own_id = id_of(self.record.founding.as_ref());
-        let pages = survey.pages().filter(|it| id_of(it.founding.as_ref()) == own_id);
+        let pages = survey.pages().filter(|page| id_of(page.founding.as_ref()) == own_id);
         for page in pages.filter(|_| self.is_founded) {
             if page.recoveries.len() > self.host.recoveries.len() {
                 self.host.recoveries.clone_from(&page.recoveries);
@@ -431,8 +453,9 @@ impl HostObserver {
                 self.host.spec = Some(spec.clone());
             }
         }
+
         let in_force = self.host.spec.as_ref().filter(|_| self.is_founded);
-        let text = in_force.map_or(&self.host.file.text, |it| &it.text);
+        let text = in_force.map_or(&self.host.file.text, |spec| &spec.text);
         if *text != self.spec.text {
             self.spec = HostSpec::parse(text)?;
             self.source.lock().nodes.is_releasing = self.spec.is_releasing;
@@ -445,12 +468,15 @@ impl HostObserver {
     /// Takes over a founding in which an engine has run, and its cluster ID. A host whose own data
     /// belongs to another founding keeps to that one.
     fn learn_founding(&mut self, survey: &Survey) {
-        let stamped = survey.own_nodes.values().find_map(|it| it.stamp.as_ref()?.founding);
-        let mut pages: Vec<_> = survey.pages().filter(|it| it.shows_founded_cluster()).collect();
+        let stamped = survey.own_nodes.values().find_map(|node| node.stamp.as_ref()?.founding);
+        let mut pages: Vec<_> =
+            survey.pages().filter(|page| page.shows_founded_cluster()).collect();
         // A new host joins a recovered cluster, and not the remains of the one before it.
-        pages.sort_by_key(|it| std::cmp::Reverse(it.recoveries.len()));
+        pages.sort_by_key(|page| std::cmp::Reverse(page.recoveries.len()));
+
         for page in pages {
-            let other = page.founding.as_ref().filter(|it| stamped.is_none_or(|id| id == it.id));
+            let other =
+                page.founding.as_ref().filter(|other| stamped.is_none_or(|id| id == other.id));
             match (&mut self.record.founding, other) {
                 (Some(own), Some(other)) if own.id == other.id => {
                     own.cluster = own.cluster.or(other.cluster);
@@ -466,6 +492,7 @@ impl HostObserver {
             }
             self.is_founded = true;
         }
+
         if self.is_founded {
             record_cluster_id(&mut self.record, survey.members.known());
         }

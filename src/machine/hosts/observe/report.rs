@@ -62,33 +62,39 @@ pub(crate) fn host_views(
     spec: &HostSpec,
     in_force: Option<&NumberedSpec>,
 ) -> Vec<HostView> {
-    let own_page = survey.own_addresses.iter().find_map(|it| survey.pages.get(it)?.as_ref().ok());
-    let leader = survey.leader().and_then(|it| survey.place_of(it));
+    let own_page =
+        survey.own_addresses.iter().find_map(|address| survey.pages.get(address)?.as_ref().ok());
+    let leader = survey.leader().and_then(|leader| survey.place_of(leader));
+
     let view = |(name, place): (&NodeName, &Place)| {
         let page = survey.page_at(place);
-        let silent_ms = own_page.and_then(|it| it.silent_ms.get(&place.address));
+        let silent_ms = own_page.and_then(|page| page.silent_ms.get(&place.address));
         let mut view = HostView {
             node: name.clone(),
             address: place.address.clone(),
             this_host: survey.is_own(place),
             answers: page.is_ok(),
-            silent_seconds: silent_ms.map(|it| it / 1000),
+            silent_seconds: silent_ms.map(|silent_ms| silent_ms / 1000),
             lead: page.is_ok() && leader == Some(place),
             other_cluster: page.is_err_and(NoPage::is_other_cluster),
             released: survey.node_at(place).is_ok_and(NodePage::is_released),
-            locked_out: page.is_ok_and(|it| it.is_locked_out),
-            version: page.ok().map(|it| it.version.clone()),
-            commit: page.ok().and_then(|it| it.commit.clone()),
-            host_id: page.ok().and_then(|it| it.host_id),
-            step: page.ok().map(|it| it.step.clone()),
+            locked_out: page.is_ok_and(|page| page.is_locked_out),
+            version: page.ok().map(|page| page.version.clone()),
+            commit: page.ok().and_then(|page| page.commit.clone()),
+            host_id: page.ok().and_then(|page| page.host_id),
+            step: page.ok().map(|page| page.step.clone()),
             file: None,
             votes_missing: None,
-            problems: page.map_or_else(|why| vec![why.to_string()], |it| it.problems.clone()),
+            problems: page.map_or_else(|why| vec![why.to_string()], |page| page.problems.clone()),
             faults: page_faults(page),
         };
-        view.faults.extend(view.released.then_some(HostFault::Released));
-        let serves =
-            |it: &NodePage| it.answers_locally && matches!(it.process, Process::Running { .. });
+
+        if view.released {
+            view.faults.push(HostFault::Released);
+        }
+        let serves = |node: &NodePage| {
+            node.answers_locally && matches!(node.process, Process::Running { .. })
+        };
         if survey.node_at(place).is_ok_and(serves) && !survey.statuses.contains_key(name) {
             let url = &place.client_url;
             view.add_problem(match survey.refusals.get(name) {
@@ -98,18 +104,21 @@ pub(crate) fn host_views(
                 ),
             });
         }
-        let awaits_unit = |it: &NodePage| {
-            it.service == Some(ServiceState::Releasing) && it.process == Process::Stopped
+
+        let awaits_unit = |node: &NodePage| {
+            node.service == Some(ServiceState::Releasing) && node.process == Process::Stopped
         };
         if survey.node_at(place).is_ok_and(awaits_unit) {
             view.add_problem("it is being released, and its unit does not run; see the journal there, or take the \
                  release back with `quorate apply`".to_owned());
         }
+
         if let Ok(page) = page {
             view.describe_file(page, survey, spec, in_force);
         }
         view
     };
+
     survey.places.iter().filter(|(name, _)| observed.nodes.contains_key(name)).map(view).collect()
 }
 
@@ -122,7 +131,7 @@ fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
             let own = page
                 .own_problems
                 .iter()
-                .filter_map(|it| Some(HostFault::OfAgent(it.to_problem()?)));
+                .filter_map(|problem| Some(HostFault::OfAgent(problem.to_problem()?)));
             lockout
                 .into_iter()
                 .chain(own)
@@ -152,6 +161,7 @@ impl HostView {
             self.faults.extend(page.file_problem.clone().map(refusal));
             return;
         };
+
         // `quorate release` changes the spec in force, and nobody should update a file for that.
         let means_the_same = || {
             let completed = HostSpec::parse(&file.text)?.keeping(spec)?;
@@ -163,6 +173,7 @@ impl HostView {
             self.file = Some("in-force");
             return;
         }
+
         self.file = Some("differs");
         let Some(in_force) = in_force else { return };
         let advice = if file.is_open(in_force) {
@@ -177,6 +188,7 @@ impl HostView {
         } else {
             "it has no vote; update it, or put it in force with `quorate apply`".to_owned()
         };
+
         let difference = describe_difference(&file.text, &spec.text);
         let cause = format!("its file differs from the spec in force ({difference})");
         self.problems.push(format!("{cause}: {advice}"));

@@ -55,12 +55,14 @@ pub(crate) fn find_places(
     let mut places = Places::new();
     let mut add = |node: &NodeName, peer_url: &str, client_url: &str, member: Option<MemberId>| {
         let address = host_of(peer_url).unwrap_or_default().to_owned();
-        let is_elsewhere = places.get(node).is_some_and(|it| it.address != address);
+        let is_elsewhere = places.get(node).is_some_and(|place| place.address != address);
         let name = if is_elsewhere { NodeName(format!("{node}@{address}")) } else { node.clone() };
         let member = member.or_else(|| places.get(&name)?.member);
-        let (peer_url, client_url) = (peer_url.to_owned(), client_url.to_owned());
+        let peer_url = peer_url.to_owned();
+        let client_url = client_url.to_owned();
         places.insert(name, Place { node: node.clone(), address, peer_url, client_url, member });
     };
+
     for (name, node) in &wanted.nodes {
         add(name, &node.peer_url, node.client_urls.first().map_or("", String::as_str), None);
     }
@@ -70,7 +72,7 @@ pub(crate) fn find_places(
     for (name, node) in own_nodes {
         let started = node.started_with.as_ref();
         if let Some((peer, client)) =
-            started.and_then(|it| it.peer_urls.first().zip(it.reconciler_url()))
+            started.and_then(|started| started.peer_urls.first().zip(started.reconciler_url()))
         {
             add(name, peer, &client, None);
         }
@@ -162,8 +164,8 @@ impl Survey {
 
     /// The place where a member answers, or else where it was last known to be.
     pub(crate) fn place_of(&self, member: MemberId) -> Option<&Place> {
-        let answering = self.statuses.iter().find(|(_, it)| it.member == member);
-        let last_known = || self.places.values().find(|it| it.member == Some(member));
+        let answering = self.statuses.iter().find(|(_, status)| status.member == member);
+        let last_known = || self.places.values().find(|place| place.member == Some(member));
         answering.and_then(|(name, _)| self.places.get(name)).or_else(last_known)
     }
 
@@ -179,21 +181,23 @@ impl Survey {
 
     /// The voters; none if no quorum answers.
     pub(crate) fn voters(&self) -> Vec<MemberId> {
-        let members = self.members.known().into_iter().flat_map(|it| &it.members);
-        members.filter(|it| it.role == Role::Voter).map(|it| it.id).collect()
+        let members = self.members.known().into_iter().flat_map(|list| &list.members);
+        members.filter(|member| member.role == Role::Voter).map(|member| member.id).collect()
     }
 
     /// The cluster file of each voter's host; `None` if it is unknown or has an error.
     pub(crate) fn voters_files(&self) -> Vec<Option<&Proposal>> {
-        self.voters().into_iter().map(|it| self.page_of(it)?.file.as_ref()).collect()
+        self.voters().into_iter().map(|voter| self.page_of(voter)?.file.as_ref()).collect()
     }
 
     /// The place of this host whose member says that it is the leader, with its status. An etcd whose
     /// disk hangs goes on saying so after the others have elected a leader for a later term.
     pub(crate) fn own_leader(&self) -> Option<(&Place, &Status)> {
-        let leaders = self.statuses.iter().filter(|(_, it)| it.leader == Some(it.member));
-        let (name, status) = leaders.max_by_key(|(_, it)| it.raft_term)?;
-        Some((self.places.get(name).filter(|it| self.is_own(it))?, status))
+        let leaders =
+            self.statuses.iter().filter(|(_, status)| status.leader == Some(status.member));
+        let (name, status) = leaders.max_by_key(|(_, status)| status.raft_term)?;
+        let place = self.places.get(name)?;
+        self.is_own(place).then_some((place, status))
     }
 
     /// The raft term in which a node of this host is the leader, if a quorum has confirmed that.
@@ -233,19 +237,28 @@ impl Surveyor {
     }
 
     pub(crate) async fn survey(&mut self, scope: SurveyScope<'_>, begun_at: Timestamp) -> Survey {
-        let (names, urls): (Vec<_>, Vec<_>) =
-            scope.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).unzip();
+        let (names, urls): (Vec<_>, Vec<_>) = scope
+            .places
+            .iter()
+            .map(|(name, place)| (name.clone(), place.client_url.clone()))
+            .unzip();
         let (mut pages, answers) =
             tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls, scope.limit));
+
         self.instances.retain(|address, _| pages.contains_key(address));
         for (address, page) in &mut pages {
             let history = self.instances.entry(address.clone()).or_default();
-            if page.as_ref().is_ok_and(|it| history.alternates(it.instance, Clock.steady_now())) {
+            if page.as_ref().is_ok_and(|page| history.alternates(page.instance, Clock.steady_now()))
+            {
                 *page = Err(NoPage::TwoMachines);
             }
         }
-        let stamped = || scope.own_nodes.values().find_map(|it| Some(it.stamp.as_ref()?.cluster));
-        let cluster = scope.founding.map(|it| it.cluster.unwrap_or_else(|| it.cluster_id()));
+
+        let stamped =
+            || scope.own_nodes.values().find_map(|node| Some(node.stamp.as_ref()?.cluster));
+        let cluster = scope
+            .founding
+            .map(|founding| founding.cluster.unwrap_or_else(|| founding.cluster_id()));
         let cluster = cluster.or_else(stamped);
         let mut survey = Survey {
             begun_at,
@@ -259,30 +272,38 @@ impl Surveyor {
             members: ReadResult::Unknown("the cluster is not bootstrapped yet".to_owned()),
             quorum_read_ms: 0,
         };
+
         for (name, answer) in names.into_iter().zip(answers) {
             // Another founding of the same nodes has the same cluster ID. Only the page shows that.
-            let page = survey.places.get(&name).map(|it| survey.page_at(it));
+            let page = survey.places.get(&name).map(|place| survey.page_at(place));
             if matches!(page, Some(Err(NoPage::OtherCluster(_) | NoPage::TwoMachines))) {
                 continue;
             }
+
             match answer {
-                Ok(it) if Some(it.cluster) == cluster => drop(survey.statuses.insert(name, it)),
-                Ok(it) if cluster.is_none() => {
+                Ok(status) if Some(status.cluster) == cluster => {
+                    survey.statuses.insert(name, status);
+                }
+                Ok(status) if cluster.is_none() => {
                     let what = format!(
                         "a member of cluster {} answers at the address of {name}",
-                        it.cluster
+                        status.cluster
                     );
                     survey.unmanaged_member = Some(what);
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    let of_login =
-                        self.clients.login_refusal.clone().filter(|_| error.is_unauthorized());
+                    let of_login = if error.is_unauthorized() {
+                        self.clients.login_refusal.clone()
+                    } else {
+                        None
+                    };
                     let why = of_login.or_else(|| authorization_refusal(&error));
                     survey.refusals.extend(why.map(|why| (name, why)));
                 }
             }
         }
+
         if cluster.is_some() {
             let asked_at = Clock.steady_now();
             survey.members = self.read_members(&survey, scope.founding).await;
@@ -298,17 +319,20 @@ impl Surveyor {
         survey: &Survey,
         founding: Option<&Founding>,
     ) -> ReadResult<MemberList> {
-        let with_leader = survey.statuses.iter().filter(|(_, it)| it.leader.is_some());
+        let with_leader = survey.statuses.iter().filter(|(_, status)| status.leader.is_some());
         let mut places: Vec<_> = match survey.own_leader() {
             Some((place, _)) => vec![place],
             None => with_leader.filter_map(|(name, _)| survey.places.get(name)).collect(),
         };
-        places.sort_by_key(|it| !survey.is_own(it));
-        let endpoints: Vec<_> = places.iter().map(|it| it.client_url.clone()).collect();
+        places.sort_by_key(|place| !survey.is_own(place));
+        let endpoints: Vec<_> = places.iter().map(|place| place.client_url.clone()).collect();
+
         if endpoints.is_empty() && self.clients.is_login_unanswered {
             return ReadResult::Unknown("no quorum answers a login".to_owned());
         }
-        let (answering, refusal) = (survey.statuses.len(), survey.refusals.values().next());
+
+        let answering = survey.statuses.len();
+        let refusal = survey.refusals.values().next();
         read_member_list(&self.clients.for_list, &endpoints, answering, refusal, founding).await
     }
 }
@@ -316,10 +340,14 @@ impl Surveyor {
 async fn read_pages(scope: &SurveyScope<'_>) -> BTreeMap<String, Result<HostPage, NoPage>> {
     // The hosts of an unfinished founding are asked even if the file no longer has them, because
     // their engines may have started (safety 28).
-    let founders = scope.founding.filter(|_| !scope.is_founded).into_iter();
-    let founders = founders.flat_map(|it| it.nodes.values()).filter_map(|url| host_of(url));
+    let unfinished = if scope.is_founded { None } else { scope.founding };
+    let founders = unfinished
+        .into_iter()
+        .flat_map(|founding| founding.nodes.values())
+        .filter_map(|url| host_of(url));
     let addresses: BTreeSet<_> =
-        scope.places.values().map(|it| it.address.as_str()).chain(founders).collect();
+        scope.places.values().map(|place| place.address.as_str()).chain(founders).collect();
+
     let calls = addresses.into_iter().map(|address| async move {
         let page = match &scope.own_page {
             Some(page) if scope.own_addresses.contains(address) => Ok(page.clone()),
@@ -332,25 +360,27 @@ async fn read_pages(scope: &SurveyScope<'_>) -> BTreeMap<String, Result<HostPage
 
 async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, NoPage> {
     let mut path = PAGE_PATH.to_owned();
-    if scope.founding.is_some_and(|it| it.cluster.is_some()) {
+    if scope.founding.is_some_and(|founding| founding.cluster.is_some()) {
         path.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
     }
+
     let answer = scope.agents.get(address, &path, scope.limit).await?;
     let page = serde_json::from_slice::<HostPage>(&answer.body).ok();
-    let page = page.filter(|it| it.format == PAGE_FORMAT).ok_or(NoPage::Unreadable)?;
+    let page = page.filter(|page| page.format == PAGE_FORMAT).ok_or(NoPage::Unreadable)?;
+
     if page.cluster != scope.wanted.name {
         return Err(NoPage::OtherCluster(format!("metadata.name is {:?}", page.cluster)));
     }
     if page.token != scope.wanted.token {
         return Err(NoPage::OtherCluster(format!("spec.token is {:?}", page.token)));
     }
-    let foundings = scope.founding.zip(page.founding.as_ref());
+
     let are_both_founded = scope.is_founded && page.shows_founded_cluster();
-    let Some((own, other)) =
-        foundings.filter(|(own, other)| are_both_founded && own.id != other.id)
-    else {
+    let (Some(own), Some(other)) = (scope.founding, &page.founding) else { return Ok(page) };
+    if !are_both_founded || own.id == other.id {
         return Ok(page);
-    };
+    }
+
     if find_recovery(scope.recoveries, other.id).is_some() {
         return Err(NoPage::BeforeRecovery);
     }

@@ -15,10 +15,11 @@ pub(crate) struct LeaderWatch {
 
 impl LeaderWatch {
     pub(crate) fn observe(&mut self, survey: &Survey, now: Timestamp) {
-        let can_lead = |it: AgentState| it.can_lead(survey.voters().len());
-        let leader = survey.leader().filter(|it| !agent_of(survey, *it).is_some_and(can_lead));
+        let can_lead = |agent: AgentState| agent.can_lead(survey.voters().len());
+        let leader =
+            survey.leader().filter(|leader| !agent_of(survey, *leader).is_some_and(can_lead));
         let earlier = self.unattended.filter(|(member, _)| Some(*member) == leader);
-        self.unattended = earlier.or(leader.map(|it| (it, now)));
+        self.unattended = earlier.or(leader.map(|leader| (leader, now)));
     }
 
     /// The leader, if it has been without a working agent for too long.
@@ -30,27 +31,29 @@ impl LeaderWatch {
 
 fn agent_of(survey: &Survey, member: MemberId) -> Option<AgentState> {
     let page = survey.page_of(member)?;
-    let places = survey.voters().into_iter().filter_map(|it| survey.place_of(it));
+    let places = survey.voters().into_iter().filter_map(|voter| survey.place_of(voter));
     Some(AgentState {
         observation_age_ms: page.observation_age_ms,
-        has_newest_spec: survey.pages().all(|it| it.spec_rank() <= page.spec_rank()),
-        voters_read: places.filter(|it| !page.silent_ms.contains_key(&it.address)).count(),
+        has_newest_spec: survey.pages().all(|other| other.spec_rank() <= page.spec_rank()),
+        voters_read: places.filter(|place| !page.silent_ms.contains_key(&place.address)).count(),
         misses_lead_agent: page.unattended_leader == Some(survey.leader()?),
     })
 }
 
 /// The step by which this host takes over the leadership, if it is chosen for that.
 pub(crate) fn takeover_step(survey: &Survey) -> Option<Step> {
-    let (leader, voters) = (survey.leader()?, survey.voters());
+    let leader = survey.leader()?;
+    let voters = survey.voters();
+
     // Hosts without a voter count too, because only two voters are left in the middle of a
     // replacement.
-    let reports = survey.pages().filter(|it| it.unattended_leader == Some(leader)).count();
-    let followers = survey.statuses.values().filter(|it| it.leader == Some(leader));
-    let followers = followers.map(|it| it.member).filter(|it| *it != leader && voters.contains(it));
-    let to = choose_new_leader(
-        followers.filter_map(|it| Some((it, agent_of(survey, it)?))),
-        voters.len(),
-        reports,
-    )?;
+    let reports = survey.pages().filter(|page| page.unattended_leader == Some(leader)).count();
+    let followers = survey.statuses.values().filter(|status| status.leader == Some(leader));
+    let followers = followers
+        .map(|status| status.member)
+        .filter(|member| *member != leader && voters.contains(member));
+    let candidates = followers.filter_map(|member| Some((member, agent_of(survey, member)?)));
+
+    let to = choose_new_leader(candidates, voters.len(), reports)?;
     survey.is_own(survey.place_of(to)?).then_some(Step::MoveLeader { from: leader, to })
 }

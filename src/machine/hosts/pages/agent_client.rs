@@ -29,6 +29,7 @@ impl AgentClient {
     pub(crate) fn set_certificate(&mut self, client: &PeerClient) {
         self.with_certificate = Some(client.keeping_connections());
     }
+
     /// Reads a path of the agent at this address.
     pub(crate) async fn get(
         &self,
@@ -45,8 +46,9 @@ impl AgentClient {
                 return Ok(answer);
             }
         }
+
         let client = self.with_certificate.as_ref().ok_or(NoPage::NeedsTls)?;
         let answer = client.http_get(&url(true), limit).await;
-        answer.map_err(|it| find_rejection(&it).map_or(NoPage::Silent, NoPage::Untrusted))
+        answer.map_err(|error| find_rejection(&error).map_or(NoPage::Silent, NoPage::Untrusted))
     }
 }

@@ -27,8 +27,9 @@ pub(crate) fn find_own_addresses(
         let config = read_config(&home.node_home(&name)).ok()??;
         Some((name, config.initial_advertise_peer_urls.into_iter().next()?))
     });
-    let in_spec = wanted.nodes.iter().map(|(name, it)| (name.clone(), it.peer_url.clone()));
-    let local_address = |url: &str| host_of(url).filter(|it| is_local(it)).map(str::to_owned);
+    let in_spec = wanted.nodes.iter().map(|(name, node)| (name.clone(), node.peer_url.clone()));
+
+    let local_address = |url: &str| host_of(url).filter(|host| is_local(host)).map(str::to_owned);
     let nodes = last_started.chain(in_spec);
     Ok(nodes.filter_map(|(name, url)| Some((name, local_address(&url)?))).collect())
 }
@@ -96,7 +97,7 @@ impl OwnNodes {
     }
 
     pub(crate) fn homes(&self) -> Vec<(NodeName, NodeHome)> {
-        self.addresses.keys().map(|it| (it.clone(), self.home.node_home(it))).collect()
+        self.addresses.keys().map(|name| (name.clone(), self.home.node_home(name))).collect()
     }
 
     /// Reads the present state of all nodes from their homes.
@@ -114,7 +115,7 @@ impl OwnNodes {
             let age_ms = now.since(exit.at);
             AgedExit::new(exit, age_ms)
         });
-        let service = home.read_service().ok().flatten().map(|it| it.state);
+        let service = home.read_service().ok().flatten().map(|service| service.state);
         let process = if self.stopping.as_ref() == Some(name) {
             Process::Unknown("it is being stopped".to_owned())
         } else if let Err(lost) = self.home.check_lock() {
@@ -122,6 +123,7 @@ impl OwnNodes {
         } else {
             self.process_during_handover(&home, service, node.process())
         };
+
         NodePage {
             exit,
             service,
@@ -133,7 +135,7 @@ impl OwnNodes {
             read_mib: node.read_mib(),
             has_newer_program: self.has_newer_program(&home)
                 || self.may_change_user && self.has_other_user(&home)
-                || node.tls().is_some_and(|it| it.needs_restart(&self.cas)),
+                || node.tls().is_some_and(|tls| tls.needs_restart(&self.cas)),
             on_trial: node.on_trial,
             engine_refusal: self.engine_refusals.get(name).cloned(),
             tls: node.tls().cloned(),
@@ -184,7 +186,7 @@ impl OwnNodes {
         self.member_user.is_some()
             && last_programs(home).is_some()
             && matches!(home.read_service(), Ok(None))
-            && self.member_user.filter(|it| !it.is_root()) != home.member_user()
+            && self.member_user.filter(|user| !user.is_root()) != home.member_user()
     }
 
     /// Whether the node was started with other binaries than it would be now. False if that is

@@ -188,7 +188,7 @@ impl HostPage {
     /// Whether the page shows that an engine of the cluster has run, so that writes may have been
     /// acknowledged.
     pub(crate) fn shows_founded_cluster(&self) -> bool {
-        self.founding.as_ref().is_some_and(|it| it.cluster.is_some())
+        self.founding.as_ref().is_some_and(|founding| founding.cluster.is_some())
             || self.nodes.values().any(NodePage::may_have_run)
     }
 }
@@ -258,7 +258,8 @@ impl NodePage {
     /// Whether the node has agreed to this founding, has ended before its engine ran, and has not
     /// been refused since. It is then started as a founder again (safety 2).
     pub(crate) fn resumes_founding(&self, founding: FoundingId) -> bool {
-        let was_interrupted = |it: &AgedExit| matches!(it.kind, ExitKind::Clean | ExitKind::Killed);
+        let was_interrupted =
+            |exit: &AgedExit| matches!(exit.kind, ExitKind::Clean | ExitKind::Killed);
         self.promised == Some(founding)
             && self.process == Process::Stopped
             && self.disk == Disk::Empty
@@ -300,7 +301,7 @@ impl StartSettings {
     /// Whether a node that was started with these settings has to restart to get the `wanted` ones.
     pub(crate) fn differ_from(&self, wanted: &StartSettings) -> bool {
         let differ = |has: &Option<Vec<String>>, wants| has.is_some() && has != wants;
-        wanted.peer_urls.iter().any(|it| !self.peer_urls.contains(it))
+        wanted.peer_urls.iter().any(|url| !self.peer_urls.contains(url))
             || self.client_urls != wanted.client_urls
             || differ(&self.listen_client_urls, &wanted.listen_client_urls)
             || differ(&self.listen_peer_urls, &wanted.listen_peer_urls)
@@ -310,7 +311,7 @@ impl StartSettings {
     /// As [`NodeConfig::reconciler_url`].
     pub(crate) fn reconciler_url(&self) -> Option<String> {
         let offers_tls =
-            self.listen_client_urls.iter().flatten().any(|it| it.starts_with("https:"));
+            self.listen_client_urls.iter().flatten().any(|url| url.starts_with("https:"));
         Some(with_scheme(self.client_urls.first()?, offers_tls))
     }
 }

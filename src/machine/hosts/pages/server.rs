@@ -53,10 +53,12 @@ impl PageSource {
     pub(crate) fn page(&mut self) -> Option<HostPage> {
         let mut page = self.published.clone()?;
         page.nodes = self.nodes.read();
+
         let now = Clock.steady_now();
         page.permit = self.authority.shown_permit(now);
         page.clock_ms = Some(Clock.now().0);
         page.observation_age_ms = now.since(self.observed_at);
+
         let is_asked = self.asked_by_member_at.is_some_and(|at| now.since(at) < VETO_DURATION_MS);
         if is_asked && !page.shows_founded_cluster() {
             let veto = "a cluster of this name exists, and one of its hosts is asking for this \
@@ -67,7 +69,7 @@ impl PageSource {
     }
 
     fn answer_request(&mut self, query: Option<&str>) -> Option<HostPage> {
-        let founded = query.and_then(|it| it.strip_prefix(FOUNDED_QUERY));
+        let founded = query.and_then(|query| query.strip_prefix(FOUNDED_QUERY));
         if founded == Some(&self.published.as_ref()?.cluster) {
             self.asked_by_member_at = Some(Clock.steady_now());
         }

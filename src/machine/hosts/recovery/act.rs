@@ -110,9 +110,11 @@ impl HostAgent {
         observation: &HostObservation,
     ) -> Result<bool, HostError> {
         let survey = &observation.survey;
-        let own = self.observer.record.founding.as_ref().map(|it| it.id);
+        let own = self.observer.record.founding.as_ref().map(|founding| founding.id);
         let request = RecoveryRequest::read(&self.observer.home);
-        let request = request.filter(|it| Some(it.founding) == own && it.refusal.is_none());
+        let request =
+            request.filter(|request| Some(request.founding) == own && request.refusal.is_none());
+
         let cluster = match (request, &observation.rejoin) {
             (Some(request), _) => match Box::pin(self.prepare_request(observation, &request)).await
             {
@@ -136,6 +138,7 @@ impl HostAgent {
             }
             (None, _) => return Ok(false),
         };
+
         abort_if_requested("recover", "before");
         self.observer.host.switching_to = Some(cluster);
         self.complete_switch()?;
@@ -153,20 +156,23 @@ impl HostAgent {
             let unknown = || HostError::Refused(format!("there is no node {node}"));
             survey.places.get(node).ok_or_else(unknown)
         };
+
         let mut warnings = Vec::new();
         let (place, log_end, draft) = match &request.action {
             RecoveryAction::Recover { from, lost, keeps_revision, checks_backups, salvage } => {
                 let has_backups = self.observer.spec().given.backup.is_some() && *checks_backups;
-                let backups = match self.observer.record.founding.as_ref().and_then(|it| it.cluster)
-                {
+                let founding = self.observer.record.founding.as_ref();
+                let backups = match founding.and_then(|founding| founding.cluster) {
                     Some(cluster) if has_backups => {
                         Some(BackupReach::read(&self.observer.home, cluster).await)
                     }
                     _ => None,
                 };
+
                 let salvaged = salvage.then_some(from);
                 let options = self.observer.recovery_options(observation, salvaged).await;
                 options.check_choice(from, lost, backups.as_ref()).map_err(HostError::Refused)?;
+
                 self.stop_own_nodes(survey).await?;
                 let place = place_of(from)?;
                 let log_end = self.read_log_end(place).await?;
@@ -176,18 +182,20 @@ impl HostAgent {
                     warnings = self
                         .make_snapshot_of_node(place, *salvage)
                         .await
-                        .map_err(|it| suggest_copy(&it, *salvage))?;
+                        .map_err(|error| suggest_copy(&error, *salvage))?;
                     self.check_still_needed(survey, request).await?;
-                    self.restore_draft(place).await.map_err(|it| suggest_copy(&it, false))?
+                    self.restore_draft(place).await.map_err(|error| suggest_copy(&error, false))?
                 };
                 (place, log_end, draft)
             }
             RecoveryAction::RecoverFromBackup { at, timeline, lost } => {
                 let options = self.observer.recovery_options(observation, None).await;
                 let node = options.check_choice_of_backups(lost).map_err(HostError::Refused)?;
-                let given_up = options.best_node().and_then(|it| it.log_end).unwrap_or_default();
+                let given_up =
+                    options.best_node().and_then(|best| best.log_end).unwrap_or_default();
                 warnings = self.make_snapshot_of_backups(at, *timeline).await?;
                 // This comes before the stop, which could end a quorum that has formed meanwhile.
+
                 self.check_still_needed(survey, request).await?;
                 self.stop_own_nodes(survey).await?;
                 let place = place_of(node)?;
@@ -195,13 +203,16 @@ impl HostAgent {
             }
             RecoveryAction::Join(node) => return self.prepare_join(survey, node).await,
         };
+
         self.check_still_needed(survey, request).await?;
         if !warnings.is_empty() {
-            self.events.extend(warnings.iter().map(|it| format!("warning: {it}")));
+            self.events.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
             RecoveryRequest { warnings, ..request.clone() }.write(&self.observer.home)?;
         }
-        let (from_founding, node) = (request.founding, place.node.clone());
-        self.cluster_of_draft(draft, place, Recovery { from_founding, node, log_end })
+
+        let recovery =
+            Recovery { from_founding: request.founding, node: place.node.clone(), log_end };
+        self.cluster_of_draft(draft, place, recovery)
     }
 
     async fn prepare_join(
@@ -209,12 +220,14 @@ impl HostAgent {
         survey: &Survey,
         node: &NodeName,
     ) -> Result<RecoveredCluster, HostError> {
-        let cluster = recovered_clusters(survey).find(|it| it.0 == node).map(|it| it.1);
         let refuse = |what| HostError::Refused(format!("{node} {what}; see `quorate status`"));
-        let cluster = cluster.ok_or_else(|| refuse("shows no recovered cluster to join"))?;
+        let Some((_, cluster)) = recovered_clusters(survey).find(|(name, _)| *name == node) else {
+            return Err(refuse("shows no recovered cluster to join"));
+        };
         if !cluster.has_quorum(&self.observer).await {
             return Err(refuse("belongs to a recovered cluster that has no quorum"));
         }
+
         self.stop_own_nodes(survey).await?;
         Ok(cluster.clone())
     }
@@ -228,10 +241,15 @@ impl HostAgent {
     ) -> Result<(), HostError> {
         let fresh = self.observe_hosts().await?.survey;
         let was_silent = |address: &String| first.pages.get(address).is_some_and(Result::is_err);
-        let refusal = match fresh.pages.iter().find(|it| it.1.is_ok() && was_silent(it.0)) {
-            _ if !request.process.is_alive() => Some("the recovery was interrupted".to_owned()),
-            Some((address, _)) => Some(format!("{address} is back; see `quorate status`")),
-            None => find_refusal(&fresh),
+        let returned =
+            fresh.pages.iter().find(|(address, page)| page.is_ok() && was_silent(address));
+
+        let refusal = if !request.process.is_alive() {
+            Some("the recovery was interrupted".to_owned())
+        } else if let Some((address, _)) = returned {
+            Some(format!("{address} is back; see `quorate status`"))
+        } else {
+            find_refusal(&fresh)
         };
         refusal.map_or(Ok(()), |why| Err(HostError::Refused(why)))
     }
@@ -252,6 +270,7 @@ impl HostAgent {
         let Some(new) = self.observer.host.switching_to.clone() else { return Ok(()) };
         self.persist()?;
         abort_if_requested("recover", "decided");
+
         let cluster = new.founding.cluster.unwrap_or_else(|| new.founding.cluster_id());
         for node in self.nodes_with_homes(new.founding.nodes.keys())? {
             let (home, lock) = self.lock_node(&node)?;
@@ -259,23 +278,28 @@ impl HostAgent {
             aside::keep_all(&home)?;
         }
         abort_if_requested("recover", "after");
-        let source = new.recoveries.last().map(|it| format!(" on {}", it.node));
+
+        let source = new.recoveries.last().map(|recovery| format!(" on {}", recovery.node));
         let host = &mut self.observer.host;
-        if new.spec != host.spec
-            && new.spec.as_ref().is_some_and(|it| HostSpec::parse(&it.text).is_ok())
-        {
-            (host.spec, host.file.against) = (new.spec, None);
+        let has_new_spec = new.spec != host.spec
+            && new.spec.as_ref().is_some_and(|spec| HostSpec::parse(&spec.text).is_ok());
+        if has_new_spec {
+            host.spec = new.spec;
+            host.file.against = None;
         }
-        (host.recoveries, host.recovered_on) = (new.recoveries, None);
+        host.recoveries = new.recoveries;
+        host.recovered_on = None;
         host.members.clear();
         self.short_logs = ShortLogs::default();
         self.observer
             .begin_with(ClusterRecord { founding: Some(new.founding), ..ClusterRecord::default() });
+
         // The decision is taken out of `host.json` only after both files have the new cluster.
         self.persist()?;
         self.observer.host.switching_to = None;
         self.persist()?;
         self.publish_page();
+
         self.events.push(format!(
             "this host now belongs to cluster {cluster}, which was recovered{}; `quorate aside list` \
              shows its former data",

@@ -48,7 +48,7 @@ impl BackupReach {
         match list(home, cluster).await {
             Ok(None) => BackupReach::default(),
             Ok(Some(Listing { timeline, restorable, log_index })) => {
-                let restorable_until = restorable.last().map(|it| format_time(it.until));
+                let restorable_until = restorable.last().map(|range| format_time(range.until));
                 let timeline = Some(timeline.number);
                 BackupReach { log_index, restorable_until, problem: None, timeline }
             }
@@ -74,6 +74,7 @@ impl BackupReach {
                 "the backups may be newer, and cannot be read ({problem}); repair that"
             ));
         }
+
         let until = self.restorable_until.as_deref()?;
         let what = match NewerBackups::find(true, self.log_index, Some(end))? {
             NewerBackups::Reach(index) => {
@@ -92,14 +93,16 @@ impl BackupReach {
 
 /// The timeline of the cluster that a recovery would use; `None` if the store has none.
 async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>, String> {
-    let mut command = own_command().map_err(|it| it.to_string())?;
+    let mut command = own_command().map_err(|error| error.to_string())?;
     command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
     command.arg("--home").arg(home.dir());
     command.envs([Caller::new("list", Naming::Hosts).to_variable()]);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+
     let output = tokio::time::timeout(TIMEOUT, command.output()).await;
     let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
-    let output = output.map_err(|it| it.to_string())?;
+    let output = output.map_err(|error| error.to_string())?;
+
     let listings: Vec<Listing> = serde_json::from_slice(&output.stdout).map_err(|_| {
         let error = error_in_output(&String::from_utf8_lossy(&output.stderr));
         error.unwrap_or_else(|| format!("`quorate backup list` has ended ({})", output.status))
@@ -109,7 +112,7 @@ async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>,
 
 /// A new timeline has nothing to restore until its first full is stored.
 fn last_restorable(listings: Vec<Listing>) -> Option<Listing> {
-    listings.into_iter().rfind(|it| !it.restorable.is_empty())
+    listings.into_iter().rfind(|listing| !listing.restorable.is_empty())
 }
 
 #[cfg(test)]
@@ -120,13 +123,15 @@ mod tests {
 
     #[test]
     fn a_timeline_without_a_full_does_not_hide_the_one_before() {
-        let (from, until) = (Timestamp(1), Timestamp(2));
+        let from = Timestamp(1);
+        let until = Timestamp(2);
         let range = RestorableRange { first_revision: 1, last_revision: 9, from, until };
         let listings = [(1, vec![range]), (2, vec![range]), (3, Vec::new())];
         let listings = listings.map(|(number, restorable)| {
             let timeline = Timeline { cluster: ClusterId(7), number };
             Listing { timeline, restorable, log_index: None }
         });
+
         assert_eq!(last_restorable(listings.into()).unwrap().timeline.number, 2);
     }
 
@@ -138,6 +143,7 @@ mod tests {
             let restorable_until = Some("2026-03-01T14:30:00Z".to_owned());
             BackupReach { log_index, restorable_until, problem, timeline: None }.find_objection(end)
         };
+
         assert_eq!(BackupReach::default().find_objection(end), None, "there are no backups");
         assert_eq!(objection(Some(90), None), None);
         assert!(objection(None, None).unwrap().starts_with("the backups may be newer"));

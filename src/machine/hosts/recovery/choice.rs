@@ -42,31 +42,36 @@ impl HostObserver {
         salvaged: Option<&NodeName>,
     ) -> RecoveryOptions {
         let survey = &observation.survey;
-        let cluster = self.record.founding.as_ref().map(|it| it.cluster.unwrap_or(it.cluster_id()));
+        let founding = self.record.founding.as_ref();
+        let cluster = founding.map(|founding| founding.cluster.unwrap_or(founding.cluster_id()));
         let nodes = survey.places.iter().map(|(name, place)| async move {
             let log = self.read_log_at(survey, place).await;
             let (mut data, mut log_end) = log.describe(cluster);
+
             // The new cluster would fail in the same way, and the log does not show a damaged
             // store.
-            let failure = survey.node_at(place).ok().and_then(find_start_failure);
-            let is_damage =
-                |it: &AgedExit| matches!(it.kind(), ExitKind::DataDamaged | ExitKind::DiskFailed);
-            let store_damaged = log_end.is_some()
-                && failure.is_some_and(is_damage)
-                && !survey.statuses.contains_key(name)
-                && survey.node_at(place).is_ok_and(|it| !it.on_trial);
-            let failure = failure.filter(|it| !(is_damage(it) && salvaged == Some(name)));
-            let failure = log_end.zip(failure.filter(|_| !survey.statuses.contains_key(name)));
+            let page = survey.node_at(place).ok();
+            let is_answering = survey.statuses.contains_key(name);
+            let failure = if is_answering { None } else { page.and_then(find_start_failure) };
+            let is_on_trial = page.is_some_and(|page| page.on_trial);
+            let is_damaged = failure.is_some_and(|exit| {
+                matches!(exit.kind(), ExitKind::DataDamaged | ExitKind::DiskFailed)
+            });
+            let store_damaged = log_end.is_some() && is_damaged && !is_on_trial;
+
+            let is_salvaged = is_damaged && salvaged == Some(name);
+            let failure = if is_salvaged { None } else { log_end.zip(failure) };
             if let Some((end, exit)) = failure {
                 let detail: String = exit.detail.chars().take(200).collect();
                 data = format!("up to {end}, but its node fails ({}): {detail}", exit.kind());
-                if survey.node_at(place).is_ok_and(|it| it.on_trial) {
+                if is_on_trial {
                     data.push_str("; its binary or settings have changed, so take that back first");
-                } else if is_damage(exit) {
+                } else if is_damaged {
                     data.push_str("; with --salvage, what is intact can be recovered from it");
                 }
                 log_end = None;
             }
+
             NodeRemains {
                 node: name.clone(),
                 host: Some(NodeHost {
@@ -81,8 +86,9 @@ impl HostObserver {
             }
         });
         let nodes = join_all(nodes).await;
-        let remembered = self.host.members.values().map(|it| it.acknowledged_index);
-        let reported = survey.statuses.values().map(|it| it.raft_index);
+
+        let remembered = self.host.members.values().map(|member| member.acknowledged_index);
+        let reported = survey.statuses.values().map(|status| status.raft_index);
         let no_data = if survey.own_nodes.is_empty() {
             "this host has no address of the cluster, so its data is not listed; give it its former \
              address (ip address add), and change the spec after the recovery"
@@ -91,7 +97,8 @@ impl HostObserver {
              recover --from a node whose store is damaged with --salvage"
         };
         let can_restore = self.spec().given.backup.is_some() && !survey.own_nodes.is_empty();
-        let has_no_data = !can_restore && nodes.iter().all(|it| it.log_end.is_none());
+        let has_no_data = !can_restore && nodes.iter().all(|node| node.log_end.is_none());
+
         RecoveryOptions {
             committed_index: remembered.chain(reported).max().unwrap_or(0),
             refusal: find_refusal(survey).or_else(|| has_no_data.then(|| no_data.to_owned())),
@@ -105,6 +112,7 @@ impl HostObserver {
             let mut logs = read_own_logs(vec![(node.clone(), self.home.node_home(node))]).await;
             return logs.remove(node).unwrap_or(NodeLog::Missing);
         }
+
         match survey.page_at(place) {
             Ok(_) => request_log(&self.agents, &place.address, node).await,
             Err(why) => NodeLog::Unknown(why.to_string()),
@@ -115,7 +123,7 @@ impl HostObserver {
 /// The recent end of a node that could not start from its data.
 fn find_start_failure(node: &NodePage) -> Option<&AgedExit> {
     use ExitKind::{AddressInUse, BadConfig, DataDamaged, DiskFailed, DiskFull, Unknown};
-    let exit = node.exit.as_ref().filter(|it| it.age_ms < FAILURE_MEMORY_MS)?;
+    let exit = node.exit.as_ref().filter(|exit| exit.age_ms < FAILURE_MEMORY_MS)?;
     matches!(exit.kind(), AddressInUse | BadConfig | DataDamaged | DiskFailed | DiskFull | Unknown)
         .then_some(exit)
 }
@@ -129,6 +137,7 @@ pub(super) fn find_refusal(survey: &Survey) -> Option<String> {
     if let Some(refusal) = refusal_by_answer(&survey.members) {
         return Some(refusal);
     }
+
     survey.places.iter().find_map(|(name, place)| match survey.page_at(place) {
         Err(NoPage::Recovered(_)) => Some(format!(
             "{name} runs a recovered cluster already; `quorate status` says how this host joins \
@@ -171,7 +180,7 @@ impl RecoveryOptions {
         lost: &BTreeSet<NodeName>,
     ) -> Result<&NodeName, String> {
         self.refusal.clone().map_or(Ok(()), Err)?;
-        let own = self.nodes.iter().find(|it| it.is_on_this_host());
+        let own = self.nodes.iter().find(|node| node.is_on_this_host());
         let own = own.ok_or("this host has no node of the cluster; run this on one that has")?;
         check_backups_as_source(&self.nodes, lost).map(|()| &own.node)
     }
@@ -183,9 +192,9 @@ mod tests {
 
     #[test]
     fn a_higher_term_wins_over_a_longer_log_even_if_its_node_is_called_lost() {
-        let name = |it: &str| NodeName(it.to_owned());
-        let node = |it, end: Option<(u64, u64)>| NodeRemains {
-            node: name(it),
+        let name = |text: &str| NodeName(text.to_owned());
+        let node = |text, end: Option<(u64, u64)>| NodeRemains {
+            node: name(text),
             host: Some(NodeHost { address: String::new(), this_host: true }),
             location: None,
             unknown: end.is_none(),
@@ -199,6 +208,7 @@ mod tests {
         let check = |from, lost: &[&str]| {
             options.check_choice(&name(from), &lost.iter().copied().map(name).collect(), None)
         };
+
         assert!(check("a", &["b", "c"]).unwrap_err().contains("recover from b"));
         assert!(check("c", &[]).unwrap_err().contains("recover from b"));
         assert!(check("b", &["a"]).unwrap_err().starts_with("c (silent) may have newer"));

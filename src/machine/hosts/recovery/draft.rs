@@ -46,7 +46,9 @@ impl HostAgent {
         let (home, lock) = self.lock_node(&place.node)?;
         // The IDs are random, so that two recoveries that do not know of each other never share
         // one.
-        let (id, cluster) = (self.draw_founding_id()?, ClusterId(getrandom::u64()?));
+        let id = self.draw_founding_id()?;
+        let cluster = ClusterId(getrandom::u64()?);
+
         // The page has to be served while the files are copied.
         let runtime = tokio::runtime::Handle::current();
         let write = move || runtime.block_on(write_draft(&home, &lock, cluster, id));
@@ -66,6 +68,7 @@ impl HostAgent {
         let location = data.to_string_lossy().into_owned();
         let origin =
             SnapshotOrigin::Data { location, bump_revision: self.revision_bump(), salvage };
+
         let warnings = self.make_snapshot(&origin).await?;
         match warnings.first() {
             Some(warning) if !salvage => Err(HostError::Refused(warning.clone())),
@@ -80,10 +83,11 @@ impl HostAgent {
         timeline: Option<u32>,
     ) -> Result<Vec<String>, HostError> {
         let refuse = |why: &str| HostError::Refused(why.to_owned());
-        let cluster = self.observer.record.founding.as_ref().and_then(|it| it.cluster);
+        let cluster = self.observer.record.founding.as_ref().and_then(|founding| founding.cluster);
         let cluster = cluster.ok_or_else(|| refuse("the cluster was never bootstrapped"))?;
+
         // The spec in force may lack the key, and cannot change without a quorum.
-        let file = self.changed_file().filter(|it| it.given.backup.is_some());
+        let file = self.changed_file().filter(|file| file.given.backup.is_some());
         let spec = &file.as_ref().unwrap_or(self.observer.spec()).given;
         let origin = SnapshotOrigin::of_backups(spec, cluster, at, timeline, self.revision_bump());
         self.make_snapshot(&origin.map_err(refuse)?).await
@@ -100,7 +104,8 @@ impl HostAgent {
 
     /// Returns the warnings. The agent deletes the file at the end of its turn.
     async fn make_snapshot(&self, origin: &SnapshotOrigin) -> Result<Vec<String>, HostError> {
-        let (spec, mut warnings) = (&self.observer.spec().given, Vec::new());
+        let spec = &self.observer.spec().given;
+        let mut warnings = Vec::new();
         let mut report =
             |line: &str| warnings.extend(line.strip_prefix(WARNING_PREFIX).map(Into::into));
         let made = self.local.make_snapshot(spec, origin, Naming::Recover, &mut report).await;
@@ -112,7 +117,9 @@ impl HostAgent {
     pub(super) async fn restore_draft(&self, place: &Place) -> Result<Draft, HostError> {
         self.observer.home.node_home(&place.node).create()?;
         let (home, lock) = self.lock_node(&place.node)?;
-        let (id, wanted) = (self.draw_founding_id()?, &self.observer.spec().wanted);
+
+        let id = self.draw_founding_id()?;
+        let wanted = &self.observer.spec().wanted;
         let config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
         let has_password = self.observer.spec().given.root_password_file().is_some();
         let request = DraftRequest {
@@ -128,11 +135,13 @@ impl HostAgent {
                 Engine::Upstream(path) => Some(path.clone()),
             },
         };
+
         // The page has to be served meanwhile.
         let runtime = tokio::runtime::Handle::current();
         let restore = move || runtime.block_on(restore_draft(&home, &lock, &request));
         let restored = tokio::task::spawn_blocking(restore).await?;
-        Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.to_string()))? })
+        let cluster = restored.map_err(|error| HostError::Refused(error.to_string()))?;
+        Ok(Draft { id, cluster })
     }
 
     /// The cluster that the draft of the node at this place becomes by this recovery.
@@ -167,18 +176,20 @@ impl HostAgent {
         more: impl Iterator<Item = &'a NodeName>,
     ) -> Result<BTreeSet<NodeName>, HostError> {
         let home = &self.observer.home;
-        let more = more.filter(|it| home.node_home(it).dir().is_dir()).cloned();
+        let more = more.filter(|node| home.node_home(node).dir().is_dir()).cloned();
         Ok(home.nodes()?.into_iter().chain(more).collect())
     }
 
     /// Frees the disk space of a recovery that was never decided on. A draft that cannot be deleted
     /// does no harm, because it is used only for its own cluster ID.
     pub(in crate::machine::hosts) fn delete_recovery_drafts(&self) {
-        let (home, wanted) = (&self.observer.home, &self.observer.spec().wanted);
-        if self.observer.host.switching_to.is_none() {
-            for node in self.nodes_with_homes(wanted.nodes.keys()).unwrap_or_default() {
-                let _ = delete_draft(&home.node_home(&node));
-            }
+        if self.observer.host.switching_to.is_some() {
+            return;
+        }
+
+        let wanted = &self.observer.spec().wanted;
+        for node in self.nodes_with_homes(wanted.nodes.keys()).unwrap_or_default() {
+            let _ = delete_draft(&self.observer.home.node_home(&node));
         }
     }
 }

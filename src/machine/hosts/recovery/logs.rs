@@ -26,8 +26,8 @@ pub(in crate::machine::hosts) async fn read_own_logs(homes: Vec<(NodeName, NodeH
 
 /// Asks the agent at this address for the log of one of its nodes.
 pub(super) async fn request_log(agents: &AgentClient, address: &str, node: &NodeName) -> NodeLog {
-    let answer = agents.get(address, LOGS_PATH, READ_TIMEOUT.into());
-    let logs = answer.await.ok().and_then(|it| serde_json::from_slice::<NodeLogs>(&it.body).ok());
-    let log = logs.and_then(|mut it| it.remove(node));
+    let answer = agents.get(address, LOGS_PATH, READ_TIMEOUT.into()).await.ok();
+    let logs = answer.and_then(|answer| serde_json::from_slice::<NodeLogs>(&answer.body).ok());
+    let log = logs.and_then(|mut logs| logs.remove(node));
     log.unwrap_or_else(|| NodeLog::Unknown("its agent has not said where it ends".to_owned()))
 }

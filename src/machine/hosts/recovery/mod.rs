@@ -60,18 +60,19 @@ impl RecoveredCluster {
         own: FoundingId,
         own_recoveries: &[Recovery],
     ) -> Option<RecoveredCluster> {
-        let first_founding = own_recoveries.first().map_or(own, |it| it.from_founding);
+        let first_founding = own_recoveries.first().map_or(own, |recovery| recovery.from_founding);
         find_recovery(&page.recoveries, first_founding)?;
+
         Some(RecoveredCluster {
             founding: page.founding.clone()?,
             recoveries: page.recoveries.clone(),
             spec: page.spec.clone(),
-            client_urls: page.members.values().map(|it| it.client_url.clone()).collect(),
+            client_urls: page.members.values().map(|member| member.client_url.clone()).collect(),
         })
     }
 }
 
 /// The recovery that has replaced the cluster of this founding.
 pub(super) fn find_recovery(recoveries: &[Recovery], founding: FoundingId) -> Option<&Recovery> {
-    recoveries.iter().find(|it| it.from_founding == founding)
+    recoveries.iter().find(|recovery| recovery.from_founding == founding)
 }

@@ -72,23 +72,30 @@ impl HostObserver {
     ) -> Option<Rejoin> {
         let own = self.record.founding.as_ref()?.id;
         let shown: Vec<_> = recovered_clusters(survey).collect();
-        if let Some((node, _)) =
-            shown.iter().find(|it| find_recovery(&it.1.recoveries, own).is_some())
-        {
+        let successor =
+            shown.iter().find(|(_, cluster)| find_recovery(&cluster.recoveries, own).is_some());
+        if let Some((node, _)) = successor {
             self.host.recovered_on = Some(NodeName::clone(node));
         }
+
         // A recovery that has failed must neither be joined nor keep a host from joining another.
         let observer = &*self;
-        let asked =
-            shown.iter().map(|it| async move { it.1.has_quorum(observer).await.then_some(*it) });
+        let asked = shown.iter().map(|&(node, cluster)| async move {
+            cluster.has_quorum(observer).await.then_some((node, cluster))
+        });
         let serving: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        let lineages = serving.iter().map(|(node, it)| ServingRecovery {
+
+        let lineages = serving.iter().map(|(node, cluster)| ServingRecovery {
             node,
-            founding: it.founding.id,
-            ancestors: it.recoveries.iter().map(|it| (it.from_founding, it.log_end)).collect(),
+            founding: cluster.founding.id,
+            ancestors: cluster
+                .recoveries
+                .iter()
+                .map(|recovery| (recovery.from_founding, recovery.log_end))
+                .collect(),
         });
         let has_quorum = survey.members.known().is_some();
-        let is_empty = !serving.is_empty() && self.home.nodes().is_ok_and(|it| it.is_empty());
+        let is_empty = !serving.is_empty() && self.home.nodes().is_ok_and(|nodes| nodes.is_empty());
         let Some((at, verdict)) =
             judge_rejoin(&lineages.collect::<Vec<_>>(), own, has_quorum, is_empty)
         else {
@@ -102,6 +109,7 @@ impl HostObserver {
                  `quorate recover`"
             ))));
         };
+
         let (node, cluster) = serving[at];
         let blocked = |cause: String| {
             let why = Obstacle::RecoveredElsewhere { node: node.clone(), cause };
@@ -111,13 +119,15 @@ impl HostObserver {
             RejoinVerdict::UpTo(limit) => limit,
             RejoinVerdict::Blocked(cause) => return blocked(cause),
         };
+
         let now = Clock.steady_now();
-        self.newer_log.take_if(|it| {
-            it.cluster != cluster.founding.id || now.since(it.read_at) >= RECHECK_INTERVAL_MS
+        self.newer_log.take_if(|log| {
+            log.cluster != cluster.founding.id || now.since(log.read_at) >= RECHECK_INTERVAL_MS
         });
         if let Some(log) = &self.newer_log {
             return blocked(log.cause.clone());
         }
+
         let Some(cause) = self.find_newer_entries(survey, limit).await else {
             return Some(Rejoin::Join(Box::new(cluster.clone()), limit));
         };

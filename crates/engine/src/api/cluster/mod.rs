@@ -53,6 +53,7 @@ impl<R: Replica> Cluster for ClusterService<R> {
             let (member, members) = self.0.replica().add_member(urls, request.is_learner).await?;
             Ok(MemberAddResponse { header: self.header(), member: Some(member), members })
         };
+
         self.0.run_call(self.start_call("MemberAdd", &metadata), work).await
     }
 
@@ -80,6 +81,7 @@ impl<R: Replica> Cluster for ClusterService<R> {
             let members = self.0.replica().update_member(MemberId(request.id), urls).await?;
             Ok(MemberUpdateResponse { header: self.header(), members })
         };
+
         self.0.run_call(self.start_call("MemberUpdate", &metadata), work).await
     }
 
@@ -95,6 +97,7 @@ impl<R: Replica> Cluster for ClusterService<R> {
             let members = self.0.replica().members();
             Ok(MemberListResponse { header: self.header(), members })
         };
+
         self.0.run_call(self.start_call("MemberList", &metadata), work).await
     }
 

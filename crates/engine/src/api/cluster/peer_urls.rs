@@ -13,7 +13,8 @@ pub(in crate::api) fn normalize_peer_urls(given: &[String]) -> Result<Vec<String
     if given.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
-    let mut urls = given.iter().map(|it| check_url(it.trim())).collect::<Result<Vec<_>, _>>()?;
+
+    let mut urls = given.iter().map(|url| check_url(url.trim())).collect::<Result<Vec<_>, _>>()?;
     urls.sort();
     Ok(urls)
 }
@@ -27,15 +28,17 @@ fn check_url(url: &str) -> Result<String, String> {
         "http" | "https" => {}
         _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {url}")),
     }
+
     let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     // This accepts IPv6 addresses in brackets, and requires a numeric port.
-    let port = format!("http://{host}").parse::<Uri>().ok().and_then(|it| it.port_u16());
+    let port = format!("http://{host}").parse::<Uri>().ok().and_then(|uri| uri.port_u16());
     if port.is_none() || host.contains('@') {
         return Err(format!("URL address does not have the form \"host:port\": {url}"));
     }
     if !path.is_empty() {
         return Err(format!("URL must not contain a path: {url}"));
     }
+
     Ok(url.to_owned())
 }
 
@@ -50,6 +53,7 @@ mod tests {
         let sorted = strings(&["http://[::1]:1", "http://b:2", "https://a:1", "unix://x:1"]);
         assert_eq!(normalize_peer_urls(&good), Ok(sorted));
         assert_eq!(normalize_peer_urls(&[]), Err("no valid URLs given".to_owned()));
+
         for (bad, words) in [
             ("ftp://x:1", "URL scheme must be http"),
             ("a:1", "URL scheme must be http"),

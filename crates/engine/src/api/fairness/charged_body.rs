@@ -41,8 +41,10 @@ impl ChargedBody {
     }
 
     fn charge(&self, bytes: Bytes) -> ChargedBytes {
-        let (connection, length) = (Connection::current(), bytes.len());
+        let connection = Connection::current();
+        let length = bytes.len();
         connection.add_unsent(length);
+
         let charge = match &self.prepaid {
             Some(prepaid) => Charge::Prepaid(prepaid.clone()),
             None => Charge::Own(self.unsent_memory.charge(length)),
@@ -98,10 +100,13 @@ impl Buf for ChargedBytes {
     fn advance(&mut self, count: usize) {
         let written = self.length - self.bytes.len();
         self.bytes.advance(count);
+
         let is_step = (written + count) / PROGRESS_BYTES > written / PROGRESS_BYTES;
         match &self.charge {
-            Charge::Own(it) if is_step => it.note_progress(),
-            Charge::Prepaid(it) if is_step || self.bytes.is_empty() => it.0.note_progress(),
+            Charge::Own(reservation) if is_step => reservation.note_progress(),
+            Charge::Prepaid(Prepaid(reservation)) if is_step || self.bytes.is_empty() => {
+                reservation.note_progress();
+            }
             _ => {}
         }
     }
@@ -122,16 +127,19 @@ mod tests {
     #[tokio::test]
     async fn a_frame_stays_charged_after_its_body_has_ended() {
         for is_prepaid in [false, true] {
-            let (unsent, large) = (MemoryBudget::new(1000), MemoryBudget::new(1000));
+            let unsent = MemoryBudget::new(1000);
+            let large = MemoryBudget::new(1000);
             let mut response = Response::new(Body::new(Full::new(Bytes::from(vec![0; 900]))));
             if is_prepaid {
                 response.extensions_mut().insert(Prepaid(Arc::new(large.charge(900))));
             }
+
             let mut body = ChargedBody::wrap(response, unsent.clone()).into_body();
             let connection = Connection::new();
             let frame = connection.clone().scope(body.frame()).await;
             drop(body);
-            let have_room = || [&unsent, &large].map(|it| it.try_reserve(500).is_some());
+
+            let have_room = || [&unsent, &large].map(|budget| budget.try_reserve(500).is_some());
             assert_eq!((have_room(), connection.unsent_bytes()), ([is_prepaid, !is_prepaid], 900));
             drop(frame);
             assert_eq!((have_room(), connection.unsent_bytes()), ([true, true], 0));

@@ -110,6 +110,7 @@ impl FairShare {
         let amount = amount.min(ledger.limits.capacity);
         let is_taken = ledger.try_add(&connection, amount);
         drop(ledger);
+
         is_taken.then(|| Share { resource: self.clone(), connection, amount: amount.into() })
     }
 
@@ -122,15 +123,17 @@ impl FairShare {
     /// Evicts the connections that have unsent frames, and have made no progress with their shares
     /// for `timeout`. Every waiting call may ask for this, so most calls return at once.
     pub(in crate::api) fn evict_stalled(&self, timeout: Duration) {
-        let (mut ledger, now) = (self.0.lock(), Clock.monotonic());
+        let mut ledger = self.0.lock();
+        let now = Clock.monotonic();
         if now.since(ledger.searched_at) < timeout / 32 {
             return;
         }
         ledger.searched_at = now;
-        for it in ledger.holders.values() {
-            let is_idle = it.held > 0 && now.since(it.progressed_at) >= timeout;
-            if is_idle && it.connection.unsent_bytes() > 0 {
-                it.connection.evict();
+
+        for holder in ledger.holders.values() {
+            let is_idle = holder.held > 0 && now.since(holder.progressed_at) >= timeout;
+            if is_idle && holder.connection.unsent_bytes() > 0 {
+                holder.connection.evict();
             }
         }
     }
@@ -144,9 +147,11 @@ impl Ledger {
         if held + amount <= floor {
             return true;
         }
+
         let Some(left) = capacity.saturating_sub(self.used).checked_sub(amount) else {
             return false;
         };
+
         // What is returned is saved up for a waiting connection that holds nothing. If that needs
         // more than a frozen client leaves, the others still get one share at a time.
         if let Some((&(0, _), &(first, needed))) = self.queue.first_key_value()
@@ -155,6 +160,7 @@ impl Ledger {
         {
             return false;
         }
+
         let factor = if self.holders.len() == 1 { PARTS - 1 } else { 1 };
         let limit = if keeps_spare { ceiling.min(left.saturating_mul(factor)) } else { ceiling };
         held == 0 || held + amount <= limit
@@ -162,14 +168,16 @@ impl Ledger {
 
     fn try_add(&mut self, connection: &Connection, amount: usize) -> bool {
         let holder = self.holders.get(&connection.id());
-        let (held, is_waiting) = holder.map_or((0, false), |it| (it.held, !it.waiting.is_empty()));
+        let held = holder.map_or(0, |holder| holder.held);
+        let is_waiting = holder.is_some_and(|holder| !holder.waiting.is_empty());
         let is_allowed = if is_waiting {
             held + amount <= self.limits.floor
         } else {
             self.allows(connection.id(), held, amount)
         };
+
         if is_allowed {
-            self.update(connection, |it| it.held += amount);
+            self.update(connection, |holder| holder.held += amount);
         }
         is_allowed
     }
@@ -183,15 +191,19 @@ impl Ledger {
             turn: 0,
             progressed_at: Moment::default(),
         });
-        let (held_before, waiting_before) = (holder.held, holder.waiting.len());
+
+        let held_before = holder.held;
+        let waiting_before = holder.waiting.len();
         if waiting_before > 0 {
             self.queue.remove(&(holder.held, holder.turn));
         }
+
         change(holder);
         self.used = self.used - self.limits.counted(held_before) + self.limits.counted(holder.held);
         if holder.held > 0 && (held_before == 0 || holder.held < held_before) {
             holder.progressed_at = Clock.monotonic();
         }
+
         if let Some((amount, _)) = holder.waiting.values().next() {
             if waiting_before == 0 || holder.held > held_before {
                 self.last_ticket += 1;
@@ -219,7 +231,7 @@ impl Ledger {
         let mut candidates = self.queue.iter().take(MAX_CANDIDATES);
         let (_, (id, _)) =
             candidates.find(|((held, _), (id, amount))| self.allows(*id, *held, *amount))?;
-        self.holders.get(id).map(|it| it.connection.clone())
+        self.holders.get(id).map(|holder| holder.connection.clone())
     }
 }
 
@@ -242,9 +254,10 @@ impl Share {
         if amount == self.amount() {
             return;
         }
+
         let mut ledger = self.resource.0.lock();
         let before = self.amount.swap(amount, Ordering::Relaxed);
-        ledger.update(&self.connection, |it| it.held = it.held - before + amount);
+        ledger.update(&self.connection, |holder| holder.held = holder.held - before + amount);
         ledger.serve_waiting();
     }
 
@@ -254,6 +267,7 @@ impl Share {
             self.resize(amount);
             return true;
         }
+
         let mut ledger = self.resource.0.lock();
         let more = amount.saturating_sub(self.amount());
         let is_added = ledger.try_add(&self.connection, more);
@@ -296,21 +310,24 @@ impl Future for Take {
         let mut ledger = share.resource.0.lock();
         let amount = this.amount.min(ledger.limits.capacity);
         this.amount = amount;
+
         if let Some(ticket) = this.ticket {
             let holder = ledger.holders.get_mut(&share.connection.id());
-            if let Some((_, waker)) = holder.and_then(|it| it.waiting.get_mut(&ticket)) {
+            if let Some((_, waker)) = holder.and_then(|holder| holder.waiting.get_mut(&ticket)) {
                 waker.clone_from(context.waker());
                 return Poll::Pending;
             }
         } else if !ledger.try_add(&share.connection, amount) {
             ledger.last_ticket += 1;
-            let (ticket, waker) = (ledger.last_ticket, context.waker().clone());
-            ledger.update(&share.connection, |it| {
-                it.waiting.insert(ticket, (amount, waker));
+            let ticket = ledger.last_ticket;
+            let waker = context.waker().clone();
+            ledger.update(&share.connection, |holder| {
+                holder.waiting.insert(ticket, (amount, waker));
             });
             this.ticket = Some(ticket);
             return Poll::Pending;
         }
+
         share.amount.store(amount, Ordering::Relaxed);
         drop(ledger);
         this.share.take().map_or(Poll::Pending, Poll::Ready)
@@ -320,10 +337,11 @@ impl Future for Take {
 impl Drop for Take {
     fn drop(&mut self) {
         let (Some(share), Some(ticket)) = (&self.share, self.ticket) else { return };
+
         let mut ledger = share.resource.0.lock();
-        ledger.update(&share.connection, |it| {
-            if it.waiting.remove(&ticket).is_none() {
-                it.held -= self.amount;
+        ledger.update(&share.connection, |holder| {
+            if holder.waiting.remove(&ticket).is_none() {
+                holder.held -= self.amount;
             }
         });
         ledger.serve_waiting();
@@ -371,18 +389,22 @@ mod tests {
     #[test]
     fn connections_take_turns_however_many_calls_each_has() {
         let threads = FairShare::new(Limits::threads(1));
-        let (flood, bystander) = (Connection::new(), Connection::new());
+        let flood = Connection::new();
+        let bystander = Connection::new();
         let mut running = threads.try_take(flood.clone(), 1);
-        let mut calls: Vec<_> = (0..4).map(|n| (n, waiting(&threads, &flood, 1))).collect();
-        calls.extend((10..12).map(|n| (n, waiting(&threads, &bystander, 1))));
+        let mut calls: Vec<_> =
+            (0..4).map(|number| (number, waiting(&threads, &flood, 1))).collect();
+        calls.extend((10..12).map(|number| (number, waiting(&threads, &bystander, 1))));
+
         let mut order = Vec::new();
         while running.take().is_some() {
-            running = calls.iter_mut().find_map(|(n, it)| {
-                let share = it.now_or_never()?;
-                order.push(*n);
+            running = calls.iter_mut().find_map(|(number, call)| {
+                let share = call.now_or_never()?;
+                order.push(*number);
                 Some(share)
             });
         }
+
         assert_eq!(order, [0, 10, 1, 11, 2, 3]);
     }
 
@@ -394,6 +416,7 @@ mod tests {
         let mut next = waiting(&resource, &flood, 1);
         let mut large = waiting(&resource, &Connection::new(), 60);
         assert_eq!(take_all(&resource, &Connection::new()).len(), 1);
+
         for (returned, share) in held.into_iter().enumerate().take(52) {
             assert!((&mut next).now_or_never().is_none(), "after {returned}");
             drop(share);
@@ -407,6 +430,7 @@ mod tests {
         let take = || resource.try_take(Connection::new(), 1);
         let mut held: Vec<_> = std::iter::from_fn(take).collect();
         let ordinary = waiting(&resource, &Connection::new(), 8);
+
         held.truncate(57);
         assert!(take().is_none());
         held.pop();
@@ -417,14 +441,19 @@ mod tests {
     fn only_a_connection_that_does_not_read_is_evicted() {
         let resource = FairShare::new(Limits::of(64));
         let connections = [(); 3].map(|()| Connection::new());
-        let shares = connections.each_ref().map(|it| resource.try_take(it.clone(), 1).unwrap());
+        let shares = connections
+            .each_ref()
+            .map(|connection| resource.try_take(connection.clone(), 1).unwrap());
         // The third one has nothing to read, because its response is still being made.
-        connections[..2].iter().for_each(|it| it.add_unsent(1));
+        connections[..2].iter().for_each(|connection| connection.add_unsent(1));
+
         let timeout = Duration::from_millis(500);
         std::thread::sleep(timeout);
         shares[1].note_progress();
         resource.evict_stalled(timeout);
-        let evicted = connections.each_ref().map(|it| it.evicted().now_or_never().is_some());
+
+        let evicted =
+            connections.each_ref().map(|connection| connection.evicted().now_or_never().is_some());
         assert_eq!(evicted, [true, false, false]);
     }
 
@@ -435,7 +464,9 @@ mod tests {
         ) {
             let resource = FairShare::new(Limits::of(32));
             let connections = [(); 4].map(|()| Connection::new());
-            let (mut calls, mut shares) = (Vec::new(), Vec::new());
+            let mut calls = Vec::new();
+            let mut shares = Vec::new();
+
             for (kind, connection, number) in steps {
                 match kind {
                     0 | 1 => {
@@ -447,16 +478,18 @@ mod tests {
                     }
                     2 if !shares.is_empty() => drop(shares.remove(number % shares.len())),
                     3 if !calls.is_empty() => drop(calls.remove(number % calls.len())),
-                    _ => calls.retain_mut(|it| it.now_or_never().map(|it| shares.push(it)).is_none()),
+                    _ => calls.retain_mut(|call| call.now_or_never().map(|share| shares.push(share)).is_none()),
                 }
                 prop_assert!(resource.0.lock().used <= 32);
             }
+
             shares.clear();
             while !calls.is_empty() {
                 let before = calls.len();
-                calls.retain_mut(|it| it.now_or_never().is_none());
+                calls.retain_mut(|call| call.now_or_never().is_none());
                 prop_assert!(calls.len() < before);
             }
+
             let ledger = resource.0.lock();
             prop_assert_eq!((ledger.used, ledger.holders.len(), ledger.queue.len()), (0, 0, 0));
         }

@@ -69,6 +69,7 @@ impl MemoryBudget {
         if let Some(reservation) = self.try_reserve(bytes) {
             return Ok(reservation);
         }
+
         // The box keeps the timers out of the future of every small read.
         let reserved = Box::pin(tokio::time::timeout(WAIT_TIMEOUT, self.clone().wait_for(bytes)));
         reserved.await.map_err(|_| ApiError::TooManyLargeResponses)
@@ -125,6 +126,7 @@ mod tests {
     async fn a_response_waits_its_turn_and_is_refused_if_that_never_comes() {
         let budget = MemoryBudget::new(3 << 20);
         assert_eq!(budget.reserve(4 << 20).await.err(), Some(ApiError::ResponseTooLarge));
+
         let first = budget.reserve(2 << 20).await.unwrap();
         assert_eq!(budget.reserve(2 << 20).await.err(), Some(ApiError::TooManyLargeResponses));
         let (second, ()) = tokio::join!(budget.reserve(2 << 20), async { drop(first) });

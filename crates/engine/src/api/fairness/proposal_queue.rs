@@ -53,6 +53,7 @@ impl ProposalQueue {
         if let Some(share) = self.pending.try_take(Connection::current(), amount) {
             return Ok(share);
         }
+
         let waiting = self.waiting.try_take(Connection::current(), bytes + CALL_BYTES);
         let _waiting = waiting.ok_or(ApiError::TooManyRequests)?;
         let share = self.pending.take(Connection::current(), amount);
@@ -74,16 +75,19 @@ mod tests {
     /// Begins `count` proposals on one connection, and then one on another. Returns how many of the
     /// former are pending, wait and are refused.
     fn flood(count: usize, bytes: usize) -> [usize; 3] {
-        let (queue, connection) = (ProposalQueue::new(256 << 20), Connection::new());
+        let queue = ProposalQueue::new(256 << 20);
+        let connection = Connection::new();
         let enter = |on: &Connection| {
             Box::pin(tokio::task::coop::unconstrained(
                 on.clone().scope(queue.enter(bytes, 0, TIMEOUT)),
             ))
         };
+
         let mut calls: Vec<_> = (0..count).map(|_| enter(&connection)).collect();
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        let results: Vec<_> = calls.iter_mut().map(|it| it.poll_unpin(&mut context)).collect();
+        let results: Vec<_> = calls.iter_mut().map(|call| call.poll_unpin(&mut context)).collect();
         assert!(matches!(enter(&Connection::new()).now_or_never(), Some(Ok(_))));
+
         let mut counts = [0; 3];
         for result in &results {
             match result {

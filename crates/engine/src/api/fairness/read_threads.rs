@@ -31,7 +31,9 @@ impl ReadThreads {
         &self,
         work: impl FnOnce(Cancellation) -> Result<T, ApiError> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, ApiError>> {
-        let (turns, connection) = (self.0.clone(), Connection::current());
+        let turns = self.0.clone();
+        let connection = Connection::current();
+
         Box::pin(async move {
             let cancellation = Cancellation::default();
             let mut guard = CancelOnDrop(cancellation.clone());
@@ -41,6 +43,7 @@ impl ReadThreads {
                     work(cancellation)
                 })
             };
+
             let result = if let Some(turn) = turns.try_take(connection.clone(), 1) {
                 run(turn).await
             } else {
@@ -50,6 +53,7 @@ impl ReadThreads {
                 task.spawn(async move { run(turns.take(connection, 1).await).await });
                 task.join_next().await.and_then(Result::ok).flatten()
             };
+
             // The result may have values left to read.
             guard.0 = Cancellation::default();
             result.unwrap_or(Err(ApiError::Stopped))
@@ -72,6 +76,7 @@ mod tests {
         let mut frozen = threads.run(|_| Ok(1));
         assert!((&mut frozen).now_or_never().is_none());
         tokio::task::yield_now().await;
+
         drop(busy);
         let other = tokio::time::timeout(Duration::from_secs(20), threads.run(|_| Ok(2)));
         assert_eq!((other.await.unwrap(), frozen.await), (Ok(2), Ok(1)));

@@ -26,13 +26,14 @@ impl<R: Replica> Api<R> {
     ) -> Result<usize, ApiError> {
         let (kept, previous) = self.replica().read(|state| {
             let previous = match operation {
-                Operation::Put(it) if it.prev_kv => {
-                    state.kv.summary(&KeyRange::One(it.key.clone())).record_bytes
+                Operation::Put(put) if put.prev_kv => {
+                    state.kv.summary(&KeyRange::One(put.key.clone())).record_bytes
                 }
                 _ => 0,
             };
             (state.kept_value_bytes(operation), previous)
         });
+
         if kept > self.options().memory_limit / 4 * 3 {
             return Err(ApiError::KeptValuesTooLarge);
         }
@@ -46,11 +47,12 @@ impl<R: Replica> Api<R> {
         operation: &Operation,
     ) -> Result<(), ApiError> {
         let may_return_pairs = match operation {
-            Operation::Put(it) => it.prev_kv,
-            Operation::DeleteRange(it) => it.prev_kv,
+            Operation::Put(put) => put.prev_kv,
+            Operation::DeleteRange(delete) => delete.prev_kv,
             Operation::Txn(_) => true,
             _ => false,
         };
+
         if may_return_pairs && Connection::current().unsent_bytes() > FLOOR_BYTES {
             self.unsent_memory.reserve(0).await?;
         }
@@ -66,11 +68,13 @@ impl<R: Replica> Api<R> {
     ) -> Result<Option<Reservation>, ApiError> {
         let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
         self.response_memory.check_fits(bytes)?;
-        if !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
-            && bytes <= self.options().response_bytes() / UNRESERVED_TXNS
-        {
+
+        let is_small = !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
+            && bytes <= self.options().response_bytes() / UNRESERVED_TXNS;
+        if is_small {
             return Ok(None);
         }
+
         let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
         Ok(tokio::time::timeout(self.options().request_timeout() / 2, memory).await.ok())
     }
@@ -85,11 +89,12 @@ impl<R: Replica> Api<R> {
         if let Some(memory) = reserved {
             return (answer, memory);
         }
-        let unread_bytes = answer.1.as_ref().map(|it| it.bytes());
-        let mut memory =
-            self.unsent_memory.charge(unread_bytes.map_or(0, |_| SMALL_RESPONSE_BYTES));
-        if let Some(bytes) =
-            unread_bytes.filter(|it| Limit::UnreservedResponseBytes.is_exceeded_by(*it))
+
+        let unread_bytes = answer.1.as_ref().map(|unread| unread.bytes());
+        let small_bytes = if unread_bytes.is_some() { SMALL_RESPONSE_BYTES } else { 0 };
+        let mut memory = self.unsent_memory.charge(small_bytes);
+        if let Some(bytes) = unread_bytes
+            && Limit::UnreservedResponseBytes.is_exceeded_by(bytes)
         {
             let bytes = BUFFER_BYTES.min(bytes + SMALL_RESPONSE_BYTES);
             // The box keeps this rare case from enlarging the future of every transaction.

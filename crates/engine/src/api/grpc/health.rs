@@ -38,6 +38,7 @@ impl<R: Replica> Health for HealthService<R> {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let is_known = request.get_ref().service.is_empty();
+
         // The client gets the present status, and another response at each change.
         let responses = unfold((Arc::clone(&self.0), None), move |(api, was_serving)| async move {
             if let Some(was_serving) = was_serving {
@@ -49,6 +50,7 @@ impl<R: Replica> Health for HealthService<R> {
                     () = stall.wait_for(was_serving), if is_known && !api.is_stopping() => {}
                 }
             }
+
             let is_serving = is_serving(&api);
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             let response = if is_known { health_response(is_serving) } else { unknown };

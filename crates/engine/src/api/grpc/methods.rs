@@ -86,13 +86,13 @@ impl Method {
 
 /// The method with this path, and its position in [`ALL`].
 pub(in crate::api) fn find(path: &str) -> Option<(usize, &'static Method)> {
-    let at = ALL.binary_search_by(|it| it.path.cmp(path)).ok()?;
+    let at = ALL.binary_search_by(|method| method.path.cmp(path)).ok()?;
     Some((at, &ALL[at]))
 }
 
 /// Whether any method belongs to a service of this name.
 pub(in crate::api) fn has_service(name: &str) -> bool {
-    ALL.iter().any(|it| it.service_and_method().0 == name)
+    ALL.iter().map(Method::service_and_method).any(|(service, _)| service == name)
 }
 
 const fn method(
@@ -247,10 +247,12 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_path() {
-        assert!(ALL.is_sorted_by(|a, b| a.path < b.path));
+        assert!(ALL.is_sorted_by(|earlier, later| earlier.path < later.path));
         for (at, method) in ALL.iter().enumerate() {
-            assert_eq!(find(method.path).unwrap().0, at);
-            assert!(has_service(method.service_and_method().0));
+            let (found_at, _) = find(method.path).unwrap();
+            assert_eq!(found_at, at);
+            let (service, _) = method.service_and_method();
+            assert!(has_service(service));
         }
         assert!(find("/etcdserverpb.KV/Nothing").is_none() && !has_service("etcdserverpb.K"));
     }

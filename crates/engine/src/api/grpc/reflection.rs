@@ -21,5 +21,8 @@ pub(in crate::api) fn handle(request: Request<Body>) -> ResponseFuture {
     } else {
         builder.build_v1().map(|service| service.accept_compressed(Gzip).call(request))
     };
-    response.unwrap_or_else(|it| Box::pin(ready(Ok(Status::internal(it.to_string()).into_http()))))
+
+    response.unwrap_or_else(|error| {
+        Box::pin(ready(Ok(Status::internal(error.to_string()).into_http())))
+    })
 }

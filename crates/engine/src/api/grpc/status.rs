@@ -40,8 +40,12 @@ pub fn to_grpc_go_error(status: Status) -> Status {
     else {
         return status;
     };
-    let mut numbers = rest.split(|it: char| !it.is_ascii_digit()).filter(|it| !it.is_empty());
-    let (size, limit) = (numbers.next().unwrap_or("?"), numbers.next().unwrap_or("?"));
+
+    let mut numbers = rest
+        .split(|character: char| !character.is_ascii_digit())
+        .filter(|digits| !digits.is_empty());
+    let size = numbers.next().unwrap_or("?");
+    let limit = numbers.next().unwrap_or("?");
     let text = format!("grpc: received message larger than max ({size} vs. {limit})");
     Status::new(tonic::Code::ResourceExhausted, text)
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 /// specification of gRPC over HTTP/2). `None` if the text has another form.
 pub(in crate::api) fn parse_grpc_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.len() > 8 || !digits.bytes().all(|it| it.is_ascii_digit()) {
+    if digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
     let number = digits.parse::<u64>().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(number * 3600),

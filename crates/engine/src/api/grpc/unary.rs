@@ -41,6 +41,7 @@ pub(in crate::api) async fn decode_request<Q: Message + Default>(
         let request = Request::from_parts(head, ReplayedBody { first_frame, body });
         UnaryRequest::ForTonic(Box::new(request))
     };
+
     if head.headers.contains_key("grpc-encoding") {
         return for_tonic(head, None, body);
     }
@@ -50,6 +51,7 @@ pub(in crate::api) async fn decode_request<Q: Message + Default>(
         None => return for_tonic(head, None, body),
         Some(Err(error)) => return for_tonic(head, Some(Err(error)), body),
     };
+
     if body.is_end_stream()
         && let Some(message) =
             first_frame.data_ref().and_then(|data| single_message(data, max_bytes))
@@ -60,6 +62,7 @@ pub(in crate::api) async fn decode_request<Q: Message + Default>(
         Client::current().count_received(length);
         return UnaryRequest::Decoded(head.headers, message);
     }
+
     for_tonic(head, Some(Ok(first_frame)), body)
 }
 
@@ -111,17 +114,20 @@ pub(in crate::api) fn encode_response<A: Message>(
         Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),
     };
+
     let length = message.encoded_len();
     let Ok(prefix) = u32::try_from(length) else {
         return Status::from(ApiError::MessageTooLarge).into_http();
     };
     metrics.sent_bytes.inc_by(u64::from(prefix));
     Client::current().count_sent(u64::from(prefix));
+
     let mut data = BytesMut::with_capacity(MESSAGE_HEADER_BYTES + length);
     data.put_u8(0);
     data.put_u32(prefix);
     // This cannot fail, because the buffer grows.
     let _ = message.encode(&mut data);
+
     let body = SingleMessageBody { data: Some(data.freeze()), ended: false };
     let mut response = Response::new(Body::new(body));
     *response.extensions_mut() = extensions;
@@ -171,6 +177,7 @@ mod tests {
         let frame = |bytes: &'static [u8]| single_message(&Bytes::from_static(bytes), 3);
         assert_eq!(frame(b"\0\0\0\0\x03abc").as_deref(), Some(&b"abc"[..]));
         assert_eq!(frame(b"\0\0\0\0\0").as_deref(), Some(&b""[..]));
+
         for other in [
             &b""[..],
             b"\0\0\0\0",

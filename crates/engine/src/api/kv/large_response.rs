@@ -56,6 +56,7 @@ impl LargeResponse {
         let memory = Prepaid(Arc::new(memory));
         let large =
             LargeResponse { length, frames: Arc::new(Mutex::new(frames)), memory: memory.clone() };
+
         tokio::spawn(Connection::current().scope(async move {
             let sent = send_message(length, encoder, &threads, &sender).await;
             drop(memory);
@@ -64,11 +65,13 @@ impl LargeResponse {
             {
                 tracing::warn!(length, reason = status.message(), "a large response was ended");
             }
+
             let mut trailers = HeaderMap::new();
             // Our own texts are valid in a header, and sending fails only if the client is gone.
             let _ = sent.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers);
             let _ = sender.send(Frame::trailers(trailers)).await;
         }));
+
         let mut response = Response::new(T::default());
         response.extensions_mut().insert(large);
         Ok(response)
@@ -76,14 +79,16 @@ impl LargeResponse {
 
     fn into_body(self) -> Body {
         let frames = self.frames;
-        let frames =
-            poll_fn(move |cx| frames.lock().poll_recv(cx).map(|it| it.map(Ok::<_, Status>)));
+        let frames = poll_fn(move |context| {
+            frames.lock().poll_recv(context).map(|frame| frame.map(Ok::<_, Status>))
+        });
         Body::new(StreamBody::new(frames))
     }
 
     /// Gives a response the body of its large message. Returns false if it has none.
     pub(in crate::api) fn exchange_body(response: &mut http::Response<Body>) -> bool {
         let Some(large) = response.extensions_mut().remove::<LargeResponse>() else { return false };
+
         let length = large.length;
         response.extensions_mut().insert(large.memory.clone());
         *response.body_mut() = large.into_body();
@@ -98,15 +103,21 @@ impl LargeResponse {
         let Some(large) = response.extensions_mut().remove::<LargeResponse>() else {
             return Ok(response.into_inner());
         };
+
         let expected = MESSAGE_HEADER_BYTES + large.length as usize;
         let body = large.into_body().collect().await?;
         let status = body.trailers().and_then(Status::from_header_map);
-        if let Some(failure) = status.filter(|it| it.code() != tonic::Code::Ok) {
-            return Err(failure);
+        if let Some(status) = status
+            && status.code() != tonic::Code::Ok
+        {
+            return Err(status);
         }
-        let bytes = Some(body.to_bytes()).filter(|it| it.len() == expected);
-        let message = bytes.and_then(|it| T::decode(it.slice(MESSAGE_HEADER_BYTES..)).ok());
-        Ok(message.ok_or(ApiError::StorageFailed)?)
+
+        let bytes = body.to_bytes();
+        if bytes.len() != expected {
+            return Err(ApiError::StorageFailed.into());
+        }
+        T::decode(bytes.slice(MESSAGE_HEADER_BYTES..)).map_err(|_| ApiError::StorageFailed.into())
     }
 }
 
@@ -126,14 +137,15 @@ async fn send_message(
     loop {
         // A large value is sent in pieces, so that a slow client is not taken for a stalled one.
         while !chunk.is_empty() {
-            let piece =
-                Frame::data(chunk.split_to(chunk.len().min(2 * Limit::ResponseChunkBytes.get())));
+            let piece_bytes = chunk.len().min(2 * Limit::ResponseChunkBytes.get());
+            let piece = Frame::data(chunk.split_to(piece_bytes));
             sender.send_timeout(piece, STALL_TIMEOUT).await.map_err(|_| {
                 Status::aborted(format!(
                     "the client read nothing of the response for {STALL_TIMEOUT:?}"
                 ))
             })?;
         }
+
         if encoder.remaining_bytes() == 0 {
             return Ok(());
         }
@@ -141,11 +153,11 @@ async fn send_message(
             chunk = ready;
             continue;
         }
+
         let encode = move |_| {
-            Ok((
-                encoder.next_chunk(Limit::ResponseChunkBytes.get()).map_err(ApiError::from)?,
-                encoder,
-            ))
+            let next =
+                encoder.next_chunk(Limit::ResponseChunkBytes.get()).map_err(ApiError::from)?;
+            Ok((next, encoder))
         };
         (chunk, encoder) = threads.run(encode).await?;
         Limit::ResponseChunkBytes.count_path(encoder.remaining_bytes() > 0);

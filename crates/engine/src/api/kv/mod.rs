@@ -53,6 +53,7 @@ impl<R: Replica> Kv for KvService<R> {
         let (metadata, caller, request) = split_request(request);
         check::check_range(&request)?;
         range_stream::check_streamable(&request)?;
+
         if !request.serializable {
             let call = self.0.start_call("RangeStream", &request.key, &metadata);
             self.0.run_call(call, self.0.read_barrier()).await?;
@@ -89,6 +90,7 @@ impl<R: Replica> Kv for KvService<R> {
         let is_physical = request.physical;
         let call = self.0.start_call("Compact", &Bytes::new(), &metadata);
         let response = self.0.run_call(call, self.compact(caller.as_ref(), request)).await?;
+
         if is_physical {
             let call = self.0.start_call("Compact", &Bytes::new(), &metadata);
             self.0
@@ -111,6 +113,7 @@ impl<R: Replica> KvService<R> {
         let mut call = self.0.start_call_with_headers("Range", &key, headers);
         // As in etcd, the read itself takes as long as its client waits.
         let timeout = call.timeout.take();
+
         // Passed by value, the large future would be stored and copied several times.
         let work = pin!(async {
             check::check_range(&request)?;
@@ -120,6 +123,7 @@ impl<R: Replica> KvService<R> {
             }
             self.0.read("Range", &key, caller, request).await
         });
+
         let (mut answer, memory) = self.0.run_call(call, work).await?.into_inner();
         self.0.fill_header(&mut answer.0.header);
         self.respond(answer, memory, response_op::Response::ResponseRange)
@@ -135,20 +139,23 @@ impl<R: Replica> KvService<R> {
         let key = first_key(&request);
         let mut call = self.0.start_call_with_headers("Txn", &key, headers);
         let timeout = call.timeout.take();
+
         let work = pin!(async {
             check::check_txn(&request, self.0.options().max_txn_ops)?;
-            let Some(is_serializable) = ReadOnlyTxn::of(&request).map(|it| it.is_serializable())
+            let Some(is_serializable) = ReadOnlyTxn::of(&request).map(|txn| txn.is_serializable())
             else {
                 // A write is committed before its response is known, so that cannot be refused.
                 let (answer, reserved) =
                     with_timeout(timeout, pin!(self.write_txn(caller, request))).await?;
                 return Ok(self.0.with_memory(answer, reserved).await);
             };
+
             if !is_serializable {
                 with_timeout(timeout, pin!(self.0.read_barrier())).await?;
             }
             self.0.read("Txn", &key, caller, request).await
         });
+
         let (mut answer, memory) = self.0.run_call(call, work).await?.into_inner();
         self.0.fill_header(&mut answer.0.header);
         self.respond(answer, memory, response_op::Response::ResponseTxn)
@@ -188,6 +195,7 @@ impl<R: Replica> KvService<R> {
         else {
             return Err(ApiError::UnexpectedResponse);
         };
+
         self.0.fill_header(&mut response.header);
         Ok(response)
     }
@@ -203,6 +211,7 @@ impl<R: Replica> KvService<R> {
         else {
             return Err(ApiError::UnexpectedResponse);
         };
+
         self.0.fill_header(&mut response.header);
         Ok((response, unread))
     }
@@ -216,12 +225,14 @@ impl<R: Replica> KvService<R> {
         if caller.is_none() {
             self.0.replica().read(|state| state.auth().check_authenticated(None))?;
         }
+
         // The box keeps this rare case from enlarging the future of every transaction.
         let reserved = if may_read_many_keys(&request) {
             Box::pin(self.0.reserve_for_reads(&request)).await?
         } else {
             None
         };
+
         match self.0.propose(caller, Operation::Txn(request)).await?.into_answer() {
             (apply::OperationResponse::Txn(response), unread) => Ok(((response, unread), reserved)),
             _ => Err(ApiError::UnexpectedResponse),
@@ -237,6 +248,7 @@ impl<R: Replica> KvService<R> {
         let apply::OperationResponse::Compact(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };
+
         self.0.fill_header(&mut response.header);
         Ok(response)
     }
@@ -244,19 +256,22 @@ impl<R: Replica> KvService<R> {
 
 /// The key by which a transaction is named in the log.
 fn first_key(txn: &TxnRequest) -> Bytes {
-    let operations = txn.success.iter().filter_map(|it| match it.request.as_ref()? {
-        request_op::Request::RequestRange(it) => Some(&it.key),
-        request_op::Request::RequestPut(it) => Some(&it.key),
-        request_op::Request::RequestDeleteRange(it) => Some(&it.key),
-        request_op::Request::RequestTxn(_) => None,
-    });
-    txn.compare.iter().map(|it| &it.key).chain(operations).next().cloned().unwrap_or_default()
+    let operations =
+        txn.success.iter().filter_map(|operation| match operation.request.as_ref()? {
+            request_op::Request::RequestRange(range) => Some(&range.key),
+            request_op::Request::RequestPut(put) => Some(&put.key),
+            request_op::Request::RequestDeleteRange(delete) => Some(&delete.key),
+            request_op::Request::RequestTxn(_) => None,
+        });
+
+    let compared_keys = txn.compare.iter().map(|compare| &compare.key);
+    compared_keys.chain(operations).next().cloned().unwrap_or_default()
 }
 
 fn may_read_many_keys(txn: &TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|it| match &it.request {
-        Some(request_op::Request::RequestRange(it)) => !it.range_end.is_empty(),
-        Some(request_op::Request::RequestTxn(it)) => may_read_many_keys(it),
+    txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
+        Some(request_op::Request::RequestRange(range)) => !range.range_end.is_empty(),
+        Some(request_op::Request::RequestTxn(nested)) => may_read_many_keys(nested),
         _ => false,
     })
 }

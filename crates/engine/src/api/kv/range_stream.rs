@@ -43,13 +43,14 @@ pub(super) fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
     if !is_default_order {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
+
     let filters = [
         request.min_mod_revision,
         request.max_mod_revision,
         request.min_create_revision,
         request.max_create_revision,
     ];
-    if filters.iter().any(|it| *it != 0) {
+    if filters.iter().any(|revision| *revision != 0) {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     Ok(())
@@ -82,7 +83,9 @@ pub(super) async fn start<R: Replica>(
     mut request: RangeRequest,
 ) -> Result<Response<Chunks>, ApiError> {
     let memory = Arc::new(api.response_memory.reserve(CHUNKS_IN_MEMORY * MAX_CHUNK_BYTES).await?);
-    let (sort_target, keys_only) = (request.sort_target(), request.keys_only);
+
+    let sort_target = request.sort_target();
+    let keys_only = request.keys_only;
     request.set_sort_target(SortTarget::Key);
     request.keys_only &= sort_target != SortTarget::Value;
     let progress = StreamProgress {
@@ -95,6 +98,7 @@ pub(super) async fn start<R: Replica>(
         sent_keys: 0,
         first_revision: 0,
     };
+
     let chunks = try_unfold(Some(progress), move |progress| {
         let api = Arc::clone(&api);
         async move {
@@ -104,6 +108,7 @@ pub(super) async fn start<R: Replica>(
         }
     });
     let chunks = chunks.map(|chunk: Result<_, ApiError>| chunk.map_err(Status::from));
+
     let mut response = Response::new(chunks.boxed());
     response.extensions_mut().insert(Prepaid(memory));
     Ok(response)
@@ -134,6 +139,7 @@ impl StreamProgress {
             api.fill_header(&mut response.header);
             return Ok((response, None));
         }
+
         if self.first_revision == 0 {
             self.request.limit = FIRST_CHUNK_KEY_COUNT;
         }
@@ -142,24 +148,32 @@ impl StreamProgress {
         }
         let chunk = self.read(api).await?;
         if self.first_revision == 0 {
-            self.first_revision = chunk.header.as_ref().map_or(0, |it| it.revision);
+            self.first_revision = chunk.header.as_ref().map_or(0, |header| header.revision);
             if self.request.revision <= 0 {
                 self.request.revision = self.first_revision;
             }
         }
+
         let chunk_keys = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);
         self.sent_keys += chunk_keys;
         self.remaining_keys = self.remaining_keys.map(|remaining_keys| remaining_keys - chunk_keys);
-        let last = chunk.kvs.last().map(|it| it.key.clone());
+        let last = chunk.kvs.last().map(|pair| pair.key.clone());
         let size = chunk.encoded_len();
         let mut response = RangeResponse { kvs: chunk.kvs, ..RangeResponse::default() };
+
         // A single pair may be larger than a chunk should be.
         self.memory.resize(self.memory.amount().max(2 * size));
         sort_chunk(&mut response.kvs, self.sort_target);
         if self.keys_only {
-            response.kvs.iter_mut().for_each(|it| it.value = Bytes::new());
+            for pair in &mut response.kvs {
+                pair.value = Bytes::new();
+            }
         }
-        let next = last.filter(|_| chunk.more).map(|last| next_key(&last));
+
+        let next = match last {
+            Some(last) if chunk.more => Some(next_key(&last)),
+            _ => None,
+        };
         if let Some(next) = &next {
             self.request.key = next.clone();
             let target_bytes = api.options().max_request_bytes.min(MAX_CHUNK_BYTES);
@@ -168,6 +182,7 @@ impl StreamProgress {
         if next.is_some() && self.remaining_keys != Some(0) {
             return Ok((response, Some(self)));
         }
+
         response.header = Some(api.header(self.first_revision));
         response.more = chunk.more;
         response.count = self.sent_keys;
@@ -183,10 +198,10 @@ impl StreamProgress {
 fn sort_chunk(kvs: &mut [KeyValue], target: SortTarget) {
     match target {
         SortTarget::Key => {}
-        SortTarget::Version => kvs.sort_by_key(|it| it.version),
-        SortTarget::Create => kvs.sort_by_key(|it| it.create_revision),
-        SortTarget::Mod => kvs.sort_by_key(|it| it.mod_revision),
-        SortTarget::Value => kvs.sort_by(|a, b| a.value.cmp(&b.value)),
+        SortTarget::Version => kvs.sort_by_key(|pair| pair.version),
+        SortTarget::Create => kvs.sort_by_key(|pair| pair.create_revision),
+        SortTarget::Mod => kvs.sort_by_key(|pair| pair.mod_revision),
+        SortTarget::Value => kvs.sort_by(|left, right| left.value.cmp(&right.value)),
     }
 }
 

@@ -54,19 +54,22 @@ impl<R: Replica> Api<R> {
         request: Q,
     ) -> Result<(Answer<Q::Response>, Reservation), ApiError> {
         let small = self.unsent_memory.reserve(SMALL_RESPONSE_BYTES).await?;
-        let (read, mut memory) =
-            (Read { call, key, caller, is_counted: true }, Memory::Small(small));
+        let read = Read { call, key, caller, is_counted: true };
+        let mut memory = Memory::Small(small);
         let (answer, request) = self.find_pairs(read, request, &mut memory).await?;
-        let unread_bytes = answer.1.as_ref().map_or(0, |it| it.bytes());
+
+        let unread_bytes = answer.1.as_ref().map_or(0, |unread| unread.bytes());
         if !Limit::UnreservedReadBytes.is_exceeded_by(unread_bytes)
             || matches!(memory, Memory::Large(_))
         {
             return Ok((answer, memory.into_reservation()));
         }
+
         let bytes = BUFFER_BYTES.min(unread_bytes + SMALL_RESPONSE_BYTES);
         if let Some(large) = self.response_memory.try_reserve(bytes) {
             return Ok((answer, large));
         }
+
         // A read that waits holds nothing, so it delays neither the small calls of its connection
         // nor the deletion of compacted records. The box keeps the future of every read small.
         drop((answer, memory));
@@ -88,7 +91,8 @@ impl<R: Replica> Api<R> {
     ) -> Result<Answer<Q::Response>, ApiError> {
         let read = Read { call: "Range", key, caller, is_counted: true };
         let mut memory = Memory::Large(self.response_memory.charge(0));
-        Ok(self.find_pairs(read, request, &mut memory).await?.0)
+        let (answer, _) = self.find_pairs(read, request, &mut memory).await?;
+        Ok(answer)
     }
 
     /// Returns the answer with the request. Exchanges `memory` if the search needs more.
@@ -101,22 +105,33 @@ impl<R: Replica> Api<R> {
         let (cost, answer) = self.replica().read(|state| {
             request.authorize(state, read.caller)?;
             let cost = request.cost(&state.kv);
-            let answer = || without_waiting(|| self.answer(read, &request, &state.kv));
-            let answer = cost.is_quick().then(answer).filter(|it| !is_storage_failure(it));
-            Ok::<_, ApiError>((cost, answer.transpose()?))
+            if !cost.is_quick() {
+                return Ok((cost, None));
+            }
+
+            let answer = without_waiting(|| self.answer(read, &request, &state.kv));
+            if is_storage_failure(&answer) {
+                return Ok((cost, None));
+            }
+            Ok::<_, ApiError>((cost, Some(answer?)))
         })?;
         if let Some(answer) = answer {
             return Ok((answer, request));
         }
+
         if Limit::UnreservedReadBytes.is_exceeded_by(cost.memory) {
             *memory = Memory::Large(self.response_memory.charge(0));
             let large = Box::pin(self.response_memory.reserve(cost.memory + BUFFER_BYTES));
             *memory = Memory::Large(large.await?);
         }
+
         let Read { call, is_counted, .. } = read;
-        let (api, key, caller) = (Arc::clone(self), read.key.clone(), read.caller.cloned());
+        let api = Arc::clone(self);
+        let key = read.key.clone();
+        let caller = read.caller.cloned();
         let threads = if cost.is_quick() { &self.disk_threads } else { &self.search_threads };
         let client = Client::current();
+
         let answer = threads.run(move |cancellation| {
             let read = Read { call, key: &key, caller: caller.as_ref(), is_counted };
             // The permissions may have changed during the wait.
@@ -135,11 +150,13 @@ impl<R: Replica> Api<R> {
         request: &Q,
         store: &StoreView,
     ) -> Result<Answer<Q::Response>, ApiError> {
-        let (begun, mut counts) = (Clock.monotonic(), OperationCounts::default());
+        let begun = Clock.monotonic();
+        let mut counts = OperationCounts::default();
         let answer = request.answer(store, self.options().response_bytes(), &mut counts);
         if read.is_counted && !is_storage_failure(&answer) {
             self.metrics().count_reads(counts);
         }
+
         let took = Clock.monotonic().since(begun);
         if took > self.options().slow_read_threshold {
             warn_of_slow_read(read.call, read.key, took);

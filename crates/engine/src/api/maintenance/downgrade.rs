@@ -28,6 +28,7 @@ impl<R: Replica> Api<R> {
         {
             return Err(ApiError::InvalidDowngradeTarget);
         }
+
         self.read_barrier().await?;
         match (action, self.replica().read(|state| state.downgrade().enabled)) {
             // etcd has an error for cancelling without a downgrade, but only logs it.
@@ -47,6 +48,7 @@ impl<R: Replica> Api<R> {
                 );
             }
         }
+
         let version = format!("{major}.{minor}");
         Ok(DowngradeResponse { header: Some(self.current_header()), version })
     }

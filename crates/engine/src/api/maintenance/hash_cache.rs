@@ -30,7 +30,7 @@ impl HashCache {
         if revision <= 0 || revision != compacted {
             return None;
         }
-        self.0.lock().iter().rev().find(|it| it.revision == revision).copied()
+        self.0.lock().iter().rev().find(|hash| hash.revision == revision).copied()
     }
 
     /// Adds a hash, and drops the oldest one if there are too many.

@@ -51,13 +51,10 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let mut response = Response::new(self.status());
-        let mover = self
-            .0
-            .options()
-            .mover
-            .as_ref()
-            .filter(|_| request.metadata().contains_key(MOVE_STATUS_KEY));
-        if let Some(status) = mover.and_then(|it| it.status()) {
+        if request.metadata().contains_key(MOVE_STATUS_KEY)
+            && let Some(mover) = &self.0.options().mover
+            && let Some(status) = mover.status()
+        {
             response.metadata_mut().insert_bin(MOVE_STATUS_KEY, MetadataValue::from_bytes(&status));
         }
         if request.metadata().contains_key(RELEASE_KEY) {
@@ -78,6 +75,7 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
             tracing::info!("the store is defragmented");
             Ok(DefragmentResponse { header: Some(self.0.current_header()) })
         };
+
         let call = self.start_call("Defragment", request.metadata());
         self.0.run_call(call.without_timeout(), work).await
     }
@@ -104,6 +102,7 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
                 None => self.hash_up_to(request.revision).await?,
             };
             self.0.hash_cache.insert(hashed);
+
             Ok(HashKvResponse {
                 header: Some(self.0.header(revision)),
                 hash: hashed.hash,
@@ -112,6 +111,7 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
                 hash_revision: hashed.revision,
             })
         };
+
         let call = self.start_call("HashKV", &metadata);
         self.0.run_call(call.without_timeout(), work).await
     }
@@ -138,6 +138,7 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
             self.0.replica().move_leader(MemberId(request.target_id)).await?;
             Ok(MoveLeaderResponse { header: Some(self.0.current_header()) })
         };
+
         self.0.run_call(self.start_call("MoveLeader", &metadata), work).await
     }
 
@@ -170,6 +171,7 @@ impl<R: Replica> MaintenanceService<R> {
             let alarms = self.0.replica().read(|state| state.alarms(request.alarm()));
             return Ok(AlarmResponse { header: Some(self.0.current_header()), alarms });
         }
+
         let response = self.0.propose(caller, Operation::Alarm(request)).await?;
         let apply::OperationResponse::Alarm(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
@@ -184,15 +186,17 @@ impl<R: Replica> MaintenanceService<R> {
             let alarms = state.alarms(AlarmType::None);
             (state.revision(), state.kv.bytes_in_use(), state.quota(), alarms)
         });
+
         // No size is 0, because clients divide by it, and JSON would leave the field out.
         let in_use = in_use.max(1);
         let no_leader = raft_status.leader.is_none().then(|| ApiError::NoLeader.to_string());
         let stall = self.describe_stall(raft_status.is_disk_stalled);
+
         StatusResponse {
             header: Some(self.0.header(revision)),
             version: ETCD_VERSION.to_owned(),
             db_size: to_i64(self.0.db_size(in_use)),
-            leader: raft_status.leader.map_or(0, |it| it.0),
+            leader: raft_status.leader.map_or(0, |MemberId(id)| id),
             raft_index: raft_status.committed,
             raft_term: raft_status.term,
             raft_applied_index: raft_status.applied,
@@ -212,7 +216,9 @@ impl<R: Replica> MaintenanceService<R> {
     /// The error in the status of a member whose disk hangs, or has just done so. The reconciler
     /// knows a stall by the first four words, and a disk that works again by the last two.
     fn describe_stall(&self, sends_clients_away: bool) -> Option<String> {
-        let (wait, options) = (self.0.replica().disk_wait(), self.0.options());
+        let wait = self.0.replica().disk_wait();
+        let options = self.0.options();
+
         if !sends_clients_away {
             (wait >= options.request_timeout())
                 .then(|| format!("{DISK_STALLED}, and no other member is known to commit"))
@@ -229,7 +235,7 @@ impl<R: Replica> MaintenanceService<R> {
         let hashed = self.0.hash_threads.run(move |cancellation| {
             let (scan, revision) =
                 replica.read(|state| (state.kv.scan(revision), state.revision()));
-            let hashed = scan.and_then(|it| Ok(it.with_cancellation(cancellation).hash()?));
+            let hashed = scan.and_then(|scan| Ok(scan.with_cancellation(cancellation).hash()?));
             Ok((hashed.map_err(to_api_error)?, revision))
         });
         hashed.await

@@ -49,6 +49,7 @@ pub(in crate::api) async fn start<R: Replica>(
 ) -> Result<SnapshotStream, ApiError> {
     let permit = Arc::clone(&api.snapshot_permits).acquire_owned().await;
     let permit = permit.map_err(|_| ApiError::Stopped)?;
+
     // The barrier brings a follower up to date. It may fail, because a snapshot is also the way to
     // rescue the data of a cluster that has lost its quorum.
     let _ =
@@ -61,8 +62,10 @@ pub(in crate::api) async fn start<R: Replica>(
     let (blob_sender, blobs) = mpsc::channel(2);
     let (response_sender, mut responses) = mpsc::channel(BLOBS_PER_GROUP);
     tokio::spawn(forward_blobs(Arc::clone(&api), blobs, response_sender));
+
     tokio::task::spawn_blocking(move || {
-        let (_permit, revision) = (permit, snapshot.revision());
+        let _permit = permit;
+        let revision = snapshot.revision();
         match write_blobs(&api, snapshot, &blob_sender) {
             Ok(bytes) => tracing::info!(revision, bytes, "sent a snapshot to a client"),
             Err(_) if blob_sender.is_closed() => tracing::info!("a snapshot was cancelled"),
@@ -75,6 +78,7 @@ pub(in crate::api) async fn start<R: Replica>(
             }
         }
     });
+
     Ok(Box::pin(poll_fn(move |context| responses.poll_recv(context))))
 }
 
@@ -99,6 +103,7 @@ async fn forward_blobs<R: Replica>(
         }
         Ok(())
     };
+
     let result = tokio::select! {
         result = forward => result,
         () = responses.closed() => Ok(()),
@@ -120,9 +125,11 @@ fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) ->
         }
         if sender.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     };
+
     let paced_until = Clock.monotonic().plus(MAX_PACED_SILENCE);
     let snapshot = snapshot.measure(|| on_record(Clock.monotonic() < paced_until))?;
     let remaining_bytes = snapshot.database_bytes();
+
     let writer =
         BlobWriter { sender, header, remaining_bytes, blob: Vec::new(), group: Vec::new() };
     snapshot.write(writer, || on_record(true))?;
@@ -159,6 +166,7 @@ impl Write for BlobWriter<'_> {
         let length = bytes.len().min(room);
         self.blob.reserve_exact(room);
         self.blob.extend_from_slice(&bytes[..length]);
+
         if length == room {
             self.finish_blob();
         }

@@ -36,7 +36,7 @@ impl CallTimer {
     pub(in crate::api) fn finish(&mut self, code: Code) {
         if !self.is_counted {
             self.is_counted = true;
-            let took = self.begun.map(|it| Clock.monotonic().since(it));
+            let took = self.begun.map(|begun| Clock.monotonic().since(begun));
             self.metrics.count_call_end(self.method, code, took);
         }
     }
@@ -71,11 +71,13 @@ impl MessageByteCounter {
                 piece = &piece[read..];
                 continue;
             }
+
             let missing = MESSAGE_HEADER_BYTES - self.header_read;
             let (read, rest) = piece.split_at(piece.len().min(missing));
             self.header[self.header_read..][..read.len()].copy_from_slice(read);
             self.header_read += read.len();
             piece = rest;
+
             if self.header_read == MESSAGE_HEADER_BYTES {
                 let [_, length @ ..] = self.header;
                 self.message_left =
@@ -107,7 +109,8 @@ impl<B> MessageCountingBody<B> {
     }
 
     fn new(body: B, bytes: &IntCounter, count_for_client: fn(&Client, u64)) -> Self {
-        let (counter, client) = (MessageByteCounter::default(), Client::current());
+        let counter = MessageByteCounter::default();
+        let client = Client::current();
         MessageCountingBody { body, counter, bytes: bytes.clone(), client, count_for_client }
     }
 }
@@ -164,11 +167,12 @@ impl Body for CallCountingBody {
         // A stream does its work while its body is read.
         let client = self.body.client.clone();
         let frame = ready!(client.sync_scope(|| Pin::new(&mut self.body).poll_frame(context)));
+
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
                     let status = Status::from_header_map(trailers);
-                    self.call.finish(status.map_or(Code::Ok, |it| it.code()));
+                    self.call.finish(status.map_or(Code::Ok, |status| status.code()));
                 }
             }
             Some(Err(status)) => self.call.finish(status.code()),
@@ -196,7 +200,7 @@ mod tests {
         let stream = [&stream[..], &[7; 256]].concat();
         for size in 1..stream.len() {
             let mut counter = MessageByteCounter::default();
-            let bytes: u64 = stream.chunks(size).map(|it| counter.count(it)).sum();
+            let bytes: u64 = stream.chunks(size).map(|piece| counter.count(piece)).sum();
             assert_eq!(bytes, 3 + 256, "in pieces of {size}");
         }
     }

@@ -30,36 +30,49 @@ impl<'a> SlowCallLogger<'a> {
 
     /// Records how the call has ended.
     pub(in crate::api) fn set_outcome<T>(&mut self, result: &Result<T, ApiError>) {
-        self.outcome = Some(result.as_ref().map(drop).map_err(|it| *it));
+        self.outcome = Some(result.as_ref().map(drop).map_err(|error| *error));
     }
 }
 
 impl Drop for SlowCallLogger<'_> {
     fn drop(&mut self) {
         let took = Clock.monotonic().since(self.begun);
-        if took > self.threshold {
-            let fault = match self.outcome {
-                Some(outcome) => outcome.err().map(|it| it.to_string()),
-                None => Some("cancelled by the client".to_owned()),
-            };
-            let (key, fault) = (shorten(self.key), fault.map(tracing::field::display));
-            let (call, took_ms, client) = (self.call, millis(took), Client::current());
-            let (address, user) = (client.address(), user_of(&client));
-            tracing::warn!(call, %key, took_ms, address, user, fault, "slow request");
+        if took <= self.threshold {
+            return;
         }
+
+        let fault = match self.outcome {
+            Some(outcome) => outcome.err().map(|error| error.to_string()),
+            None => Some("cancelled by the client".to_owned()),
+        };
+        let fault = fault.map(tracing::field::display);
+
+        let call = self.call;
+        let key = shorten(self.key);
+        let took_ms = millis(took);
+        let client = Client::current();
+        let address = client.address();
+        let user = user_of(&client);
+        tracing::warn!(call, %key, took_ms, address, user, fault, "slow request");
     }
 }
 
 /// Logs a slow read of the store. The message is etcd's, because runbooks search for it.
 pub(in crate::api) fn warn_of_slow_read(call: &str, key: &[u8], took: Duration) {
-    let (key, took_ms, client) = (shorten(key), millis(took), Client::current());
-    let (address, user) = (client.address(), user_of(&client));
+    let key = shorten(key);
+    let took_ms = millis(took);
+    let client = Client::current();
+    let address = client.address();
+    let user = user_of(&client);
     tracing::warn!(call, %key, took_ms, address, user, "apply request took too long");
 }
 
 /// The name is escaped, because it can have any characters.
 fn user_of(client: &Client) -> Option<impl tracing::Value> {
-    let user = Some(client.user()).filter(|it| !it.is_empty())?;
+    let user = client.user();
+    if user.is_empty() {
+        return None;
+    }
     Some(tracing::field::display(user.escape_debug()))
 }
 

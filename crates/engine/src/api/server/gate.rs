@@ -92,18 +92,24 @@ impl Pass {
         permits: &Semaphore,
     ) -> Option<(ClientSocket, Pass)> {
         let Some(mover) = &options.mover else { return Some((socket, Pass::default())) };
-        let (mut changes, mut opener) = (mover.treatment(), Opener::Application);
+
+        let mut changes = mover.treatment();
+        let mut opener = Opener::Application;
         let is_moving = *changes.borrow() != Treatment::Serve;
         if is_moving {
             (socket, opener) =
                 timeout(options.header_timeout, identify(socket)).await.ok()?.ok()?;
         }
+
         let pass = Pass { mover: Some(Arc::clone(mover)), ..Pass::default() };
         if opener == Opener::Quorate {
             return Some((socket, pass));
         }
-        let decided = changes.wait_for(|it| *it != Treatment::Hold || opener == Opener::Probe);
+
+        let decided =
+            changes.wait_for(|treatment| *treatment != Treatment::Hold || opener == Opener::Probe);
         let treatment = *timeout(HOLD_TIMEOUT, decided).await.ok()?.ok()?;
+
         let (socket, refusal) = match (treatment, socket) {
             (Treatment::Serve, socket) => (socket, None),
             (Treatment::Refuse(error), socket) => (socket, Some(error)),
@@ -144,14 +150,24 @@ impl Pass {
         if path == methods::MOVE {
             self.has_asked_for_move.store(true, Ordering::Relaxed);
         }
-        let is_stranger =
-            !has_certificate && self.mover.as_ref().is_some_and(|it| it.requires_certificates());
-        let refusal = self.refusal.or(is_stranger.then_some(ApiError::StandbyNeedsCertificate));
-        let status = Status::from(refusal.filter(|_| !http::is_probe(path))?);
+
+        let is_stranger = !has_certificate
+            && self.mover.as_ref().is_some_and(|mover| mover.requires_certificates());
+        let refusal = match self.refusal {
+            Some(refusal) => refusal,
+            None if is_stranger => ApiError::StandbyNeedsCertificate,
+            None => return None,
+        };
+        if http::is_probe(path) {
+            return None;
+        }
+
+        let status = Status::from(refusal);
         let response = if is_grpc(request) {
             status.into_http()
         } else {
-            let (code, message) = (i32::from(status.code()), status.message());
+            let code = i32::from(status.code());
+            let message = status.message();
             let json = serde_json::json!({"error": message, "code": code, "message": message});
             let headers = [(header::CONTENT_TYPE, "application/json")];
             (StatusCode::SERVICE_UNAVAILABLE, headers, json.to_string())
@@ -171,7 +187,8 @@ pub(in crate::api) async fn identify(socket: ClientSocket) -> io::Result<(Client
 }
 
 async fn peek_opener(stream: &TcpStream) -> io::Result<Opener> {
-    let (mut opening, mut pause) = (vec![0; MAX_OPENING_BYTES], Duration::from_millis(1));
+    let mut opening = vec![0; MAX_OPENING_BYTES];
+    let mut pause = Duration::from_millis(1);
     loop {
         let length @ 1.. = stream.peek(&mut opening).await? else {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -179,6 +196,7 @@ async fn peek_opener(stream: &TcpStream) -> io::Result<Opener> {
         if let Some(opener) = Opener::of(&opening[..length]) {
             return Ok(opener);
         }
+
         // A socket with unread bytes is always readable, so more of them cannot be awaited.
         sleep(pause).await;
         pause *= 2;

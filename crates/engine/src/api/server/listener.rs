@@ -51,11 +51,11 @@ impl ClientListener {
                 let socket = ClientSocket::Tcp(socket.into_std()?, listener.tls.clone());
                 Ok((socket, peer.to_string(), Origin::new(peer.ip().to_string())))
             }
-            ClientListener::Unix(file, listener) => Ok((
-                ClientSocket::Unix(listener.accept().await?.0.into_std()?),
-                file.0.display().to_string(),
-                Origin::new("unix".to_owned()),
-            )),
+            ClientListener::Unix(SocketFile(path), listener) => {
+                let (socket, _) = listener.accept().await?;
+                let socket = ClientSocket::Unix(socket.into_std()?);
+                Ok((socket, path.display().to_string(), Origin::new("unix".to_owned())))
+            }
         }
     }
 }
@@ -77,10 +77,11 @@ impl SocketFile {
                 return Err(io::Error::other("the file exists and is not a socket"));
             }
             let connection = net::UnixStream::connect(path);
-            if connection.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused) {
+            if connection.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
                 std::fs::remove_file(path)?;
             }
         }
+
         let socket = net::UnixListener::bind(path)?;
         Ok((SocketFile(path.to_owned()), socket))
     }

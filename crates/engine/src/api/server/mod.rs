@@ -69,7 +69,8 @@ pub struct Server<R> {
 impl<R: Replica> Server<R> {
     /// A server that is ready at once and has no watch service.
     pub fn new(api: Arc<Api<R>>) -> Server<R> {
-        Server { api, watch: None, is_ready: watch::channel(true).1 }
+        let (_, is_ready) = watch::channel(true);
+        Server { api, watch: None, is_ready }
     }
 
     /// Sets the signal that the node is ready. Until it is true, only health checks and metrics are
@@ -109,6 +110,7 @@ impl<R: Replica> Server<R> {
         let dispatcher = Dispatcher::new(&self.api, self.watch);
         let stall = self.api.stall_signal.clone();
         let lifecycle = LifecycleSignals { is_ready: self.is_ready, stopping, stall };
+
         let mut tasks = spawn_acceptors(listeners, dispatcher, &options, &lifecycle);
         let leader_change_counter = tokio::spawn(count_leader_changes(Arc::clone(&self.api)));
         shutdown.await;
@@ -142,12 +144,14 @@ pub async fn serve_metrics<R: Replica>(
     let options = api.options().clone();
     let max_connections = options.max_connections.min(MAX_METRICS_CONNECTIONS);
     let options = ApiOptions { max_connections, mover: None, ..options };
+
     let (_stop, stopping) = watch::channel(false);
     let lifecycle = LifecycleSignals {
         is_ready: watch::channel(true).1,
         stopping,
         stall: StallSignal::never(),
     };
+
     let dispatcher = Dispatcher::for_metrics(&api);
     let mut tasks = spawn_acceptors(listeners, dispatcher, &options, &lifecycle);
     while tasks.join_next().await.is_some() {}
@@ -161,6 +165,7 @@ fn spawn_acceptors<R: Replica>(
 ) -> JoinSet<()> {
     let dispatcher = Arc::new(dispatcher);
     let permits = Arc::new(Semaphore::new(options.max_connections));
+
     let mut tasks = JoinSet::new();
     for listener in listeners {
         let acceptor = Acceptor {
@@ -205,8 +210,8 @@ impl LifecycleSignals {
     async fn wait_ready(&mut self) -> bool {
         tokio::select! {
             biased;
-            ready = self.is_ready.wait_for(|is| *is) => ready.is_ok(),
-            _ = self.stopping.wait_for(|is| *is) => false,
+            ready = self.is_ready.wait_for(|is_ready| *is_ready) => ready.is_ok(),
+            _ = self.stopping.wait_for(|is_stopping| *is_stopping) => false,
         }
     }
 }
@@ -224,17 +229,19 @@ impl<R: Replica> Acceptor<R> {
     /// Accepts connections until the server stops, and then waits until all of them have ended.
     async fn accept(mut self, listener: ClientListener) {
         let mut connections = JoinSet::new();
-        let (mut accept_errors, mut connection_limit) =
-            (AcceptErrorLogger::default(), ConnectionLimitLogger::default());
+        let mut accept_errors = AcceptErrorLogger::default();
+        let mut connection_limit = ConnectionLimitLogger::default();
+
         loop {
             if self.permits.available_permits() == 0 {
                 connection_limit.log(self.options.max_connections);
             }
+
             // This cannot fail, because nothing closes the semaphore.
             let permit = Arc::clone(&self.permits).acquire_owned();
             let accepted = tokio::select! {
                 biased;
-                _ = self.lifecycle.stopping.wait_for(|is| *is) => break,
+                _ = self.lifecycle.stopping.wait_for(|is_stopping| *is_stopping) => break,
                 Some(ended) = connections.join_next() => {
                     log_if_panicked(ended);
                     continue;
@@ -242,6 +249,7 @@ impl<R: Replica> Acceptor<R> {
                 accepted = async { (permit.await, listener.accept().await) } => accepted,
             };
             let (Ok(permit), accepted) = accepted else { break };
+
             match accepted {
                 Ok((socket, peer, origin)) => {
                     let connection = HttpConnection {
@@ -255,10 +263,9 @@ impl<R: Replica> Acceptor<R> {
                         Connection::with_origin(origin).scope(connection.run(socket, &peer)).await;
                         drop(permit);
                     };
-                    connections.spawn_on(
-                        run,
-                        &self.options.client_runtime.clone().unwrap_or_else(Handle::current),
-                    );
+                    let runtime =
+                        self.options.client_runtime.clone().unwrap_or_else(Handle::current);
+                    connections.spawn_on(run, &runtime);
                 }
                 Err(error) if is_transient(&error) => {}
                 Err(error) => {
@@ -267,6 +274,7 @@ impl<R: Replica> Acceptor<R> {
                 }
             }
         }
+
         drop(listener);
         while let Some(ended) = connections.join_next().await {
             log_if_panicked(ended);
@@ -323,9 +331,10 @@ impl<R: Replica> HttpConnection<R> {
     async fn run(mut self, socket: ClientSocket, peer: &str) {
         let admitted = tokio::select! {
             admitted = Box::pin(Pass::obtain(socket, &self.options, &self.permits)) => admitted,
-            _ = self.lifecycle.stopping.wait_for(|is| *is) => None,
+            _ = self.lifecycle.stopping.wait_for(|is_stopping| *is_stopping) => None,
         };
         let Some((socket, pass)) = admitted else { return };
+
         let next_stall = self.lifecycle.stall.clone().next_stall();
         let connection = Connection::current();
         tokio::select! {
@@ -341,7 +350,8 @@ impl<R: Replica> HttpConnection<R> {
     }
 
     async fn serve(&mut self, mut socket: ClientSocket, peer: &str, pass: &Pass) {
-        let (is_stalled, mut is_sent_away) = (self.lifecycle.stall.is_stalled(), false);
+        let is_stalled = self.lifecycle.stall.is_stalled();
+        let mut is_sent_away = false;
         let opening = async {
             if is_stalled {
                 let opener;
@@ -355,8 +365,9 @@ impl<R: Replica> HttpConnection<R> {
         let accepted = tokio::select! {
             accepted = tokio::time::timeout(self.options.header_timeout, opening) => accepted,
             () = wait_until_crowded(&self.permits, &self.options) => return,
-            _ = self.lifecycle.stopping.wait_for(|is| *is) => return,
+            _ = self.lifecycle.stopping.wait_for(|is_stopping| *is_stopping) => return,
         };
+
         let ended = match accepted {
             Err(_) => {
                 tracing::debug!(%peer, "a client has sent nothing in time");
@@ -388,18 +399,24 @@ impl<R: Replica> HttpConnection<R> {
         mut stream: ClientStream<Stream>,
         pass: &Pass,
     ) -> Result<(), hyper::Error> {
-        let (dispatcher, lifecycle) = (Arc::clone(&self.dispatcher), self.lifecycle.clone());
-        let (common_name, eof_delay) = (self.common_name.clone(), stream.eof_delay());
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let lifecycle = self.lifecycle.clone();
+        let common_name = self.common_name.clone();
+        let eof_delay = stream.eof_delay();
         let has_new_request = &AtomicBool::new(false);
+
         let service = service_fn(move |request: Request<Incoming>| {
             has_new_request.store(true, Ordering::Relaxed);
-            let (dispatcher, mut lifecycle) = (Arc::clone(&dispatcher), lifecycle.clone());
+            let dispatcher = Arc::clone(&dispatcher);
+            let mut lifecycle = lifecycle.clone();
             let common_name = common_name.clone();
             let is_probe = Dispatcher::<R>::is_probe(&request);
+
             // Any other request may wait without a limit, for a lock or for the node to be ready.
             let is_answered_soon =
                 is_probe || (request.method().is_safe() && *lifecycle.is_ready.borrow());
             let eof_guard = is_answered_soon.then(|| eof_delay.begin());
+
             async move {
                 let _eof_guard = eof_guard;
                 // If the server stops before the node is ready, the request is handled all the
@@ -407,26 +424,32 @@ impl<R: Replica> HttpConnection<R> {
                 if !is_probe {
                     lifecycle.wait_ready().await;
                 }
+
                 let refusal = pass.refuse(&request, common_name.is_some());
                 refusal
                     .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
                     .await
-                    .map(|it| ChargedBody::wrap(it, dispatcher.api.unsent_memory.clone()))
+                    .map(|response| {
+                        ChargedBody::wrap(response, dispatcher.api.unsent_memory.clone())
+                    })
             }
         });
+
         let mut connection = pin!(
             http1_builder()
                 .keep_alive(pass.allows_keep_alive() && !self.lifecycle.stall.is_stalled())
                 .serve_connection(TokioIo::new(stream), service)
         );
+
         let mut was_used = false;
         loop {
             tokio::select! {
                 biased;
                 ended = &mut connection => return ended,
-                _ = self.lifecycle.stopping.wait_for(|is| *is) => break,
+                _ = self.lifecycle.stopping.wait_for(|is_stopping| *is_stopping) => break,
                 () = tokio::time::sleep(self.options.header_timeout) => {}
             }
+
             // A request fails if it is sent just as its connection is closed. So one that was used
             // stays open, as with etcd, unless other clients need its place.
             if has_new_request.swap(false, Ordering::Relaxed) {
@@ -437,6 +460,7 @@ impl<R: Replica> HttpConnection<R> {
                 break;
             }
         }
+
         // A response that is under way, such as that of a watch, continues.
         connection.as_mut().graceful_shutdown();
         connection.await
@@ -454,15 +478,17 @@ impl<R: Replica> HttpConnection<R> {
             let memory = dispatcher.api.unsent_memory.clone();
             pass.refuse(&request, common_name.is_some())
                 .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
-                .map_ok(move |it| ChargedBody::wrap(it, memory))
+                .map_ok(move |response| ChargedBody::wrap(response, memory))
         });
+
         let connection = http2_builder(scheduler.spawner(), &self.options)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
         tokio::select! {
             ended = poll_fn(|context| scheduler.poll(connection.as_mut(), context)) => return ended,
-            _ = self.lifecycle.stopping.wait_for(|is| *is) => {}
+            _ = self.lifecycle.stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
+
         connection.as_mut().graceful_shutdown();
         poll_fn(|context| scheduler.poll(connection.as_mut(), context)).await
     }

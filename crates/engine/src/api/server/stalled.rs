@@ -21,7 +21,8 @@ pub(in crate::api) struct StallSignal(pub(in crate::api) watch::Receiver<RaftSta
 impl StallSignal {
     /// The signal for a port that stalls do not concern.
     pub(in crate::api) fn never() -> StallSignal {
-        StallSignal(watch::channel(RaftStatus::default()).1)
+        let (_, status) = watch::channel(RaftStatus::default());
+        StallSignal(status)
     }
 
     pub(in crate::api) fn is_stalled(&self) -> bool {
@@ -30,7 +31,7 @@ impl StallSignal {
 
     /// Returns once the member is stalled, or is not.
     pub(in crate::api) async fn wait_for(&mut self, is_stalled: bool) {
-        if self.0.wait_for(|it| it.is_disk_stalled == is_stalled).await.is_err() {
+        if self.0.wait_for(|status| status.is_disk_stalled == is_stalled).await.is_err() {
             pending::<()>().await;
         }
     }

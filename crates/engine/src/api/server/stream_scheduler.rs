@@ -52,6 +52,7 @@ pub(super) struct StreamSpawner {
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamSpawner {
     fn execute(&self, stream: F) {
         let Some(new_streams) = self.new_streams.upgrade() else { return };
+
         // tokio limits how much a task does before it has to yield, which is too little for all
         // calls of a connection. `MAX_ROUND_DURATION` limits them instead. A panic ends only the
         // call in which it occurs. The panic hook has logged it by then.
@@ -149,16 +150,19 @@ impl StreamScheduler {
             }
             self.pause = None;
         }
+
         let begun = Clock.monotonic();
         let ended = self.run_rounds(connection, context, begun);
         self.worked += Clock.monotonic().since(begun);
+
         if ended.is_pending() && self.worked >= MAX_WORK_BETWEEN_PAUSES {
             let pause = Arc::new(WakeFlag::default());
             pause.task.register(context.waker());
             // This hands the waker to the runtime, which calls it after it has polled the sockets.
             let waker = Waker::from(Arc::clone(&pause));
             let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
-            (self.worked, self.pause) = (Duration::ZERO, Some(pause));
+            self.worked = Duration::ZERO;
+            self.pause = Some(pause);
         }
         ended
     }
@@ -174,6 +178,7 @@ impl StreamScheduler {
             if let Poll::Ready(ended) = connection.as_mut().poll(context) {
                 return Poll::Ready(ended);
             }
+
             self.streams.extend(self.new_streams.lock().drain(..));
             if !self.run_round() {
                 // Every finished response has woken this task. They are written when the task is
@@ -184,6 +189,7 @@ impl StreamScheduler {
                 break;
             }
         }
+
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -193,6 +199,7 @@ impl StreamScheduler {
         let mut context = Context::from_waker(&self.waker);
         let deadline = Clock.monotonic().plus(MAX_ROUND_DURATION);
         self.deadline.store(deadline.0, Ordering::Relaxed);
+
         let max_calls = MIN_CALLS_PER_ROUND.max(self.streams.len() / ROUNDS_PER_POLL);
         let mut calls = 0;
         while calls < max_calls {
@@ -251,15 +258,18 @@ mod tests {
             streams.take().into_iter().flatten().for_each(|stream| spawner.execute(stream));
             end.poll_recv(context).map(drop)
         }));
+
         poll_fn(|context| scheduler.poll(connection.as_mut(), context)).await;
     }
 
     #[tokio::test]
     async fn responses_are_written_after_some_of_the_calls_and_not_after_all() {
-        let (log, (end, ended)) = (EventLog::default(), mpsc::channel(1));
+        let log = EventLog::default();
+        let (end, ended) = mpsc::channel(1);
         let remaining_calls = Arc::new(Mutex::new(100));
         let answers = (0..100).map(|_| {
-            let (log, end) = (log.clone(), end.clone());
+            let log = log.clone();
+            let end = end.clone();
             let remaining_calls = Arc::clone(&remaining_calls);
             async move {
                 log.add("answer");
@@ -269,10 +279,11 @@ mod tests {
                 }
             }
         });
+
         run_connection(answers.collect(), log.clone(), ended).await;
         let log = log.0.lock().unwrap();
-        assert_eq!(log.iter().filter(|it| **it == "answer").count(), 100);
-        let per_round = log.split(|it| *it == "round").map(<[_]>::len).max();
+        assert_eq!(log.iter().filter(|event| **event == "answer").count(), 100);
+        let per_round = log.split(|event| *event == "round").map(<[_]>::len).max();
         assert_eq!(per_round, Some(100 / ROUNDS_PER_POLL), "{log:?}");
     }
 
@@ -280,16 +291,16 @@ mod tests {
     #[tokio::test]
     async fn a_stream_continues_no_matter_who_wakes_it() {
         let (end, ended) = mpsc::channel(1);
-        let streams = (0..300).map(|n| {
+        let streams = (0..300).map(|number| {
             let end = end.clone();
             async move {
                 let (wake, woken) = oneshot::channel();
                 std::thread::spawn(move || {
-                    std::thread::sleep(Duration::from_millis(n % 7));
+                    std::thread::sleep(Duration::from_millis(number % 7));
                     wake.send(()).unwrap();
                 });
                 woken.await.unwrap();
-                for _ in 0..n % 5 {
+                for _ in 0..number % 5 {
                     tokio::task::yield_now().await;
                 }
                 drop(end);
@@ -297,6 +308,7 @@ mod tests {
         });
         let streams: Vec<_> = streams.collect();
         drop(end);
+
         // The connection ends once every stream has dropped its sender.
         let served = run_connection(streams, EventLog::default(), ended);
         tokio::time::timeout(Duration::from_secs(20), served).await.unwrap();
@@ -316,6 +328,7 @@ mod tests {
             });
             Poll::Ready(())
         }));
+
         poll_fn(|context| scheduler.poll(connection.as_mut(), context)).await;
         drop(scheduler);
         assert_eq!(Arc::strong_count(&held), 1);
@@ -326,7 +339,8 @@ mod tests {
         let (end, ended) = mpsc::channel(1);
         let log = EventLog::default();
         let streams = [true, false].map(|panics| {
-            let (log, end) = (log.clone(), end.clone());
+            let log = log.clone();
+            let end = end.clone();
             async move {
                 tokio::task::yield_now().await;
                 assert!(!panics, "this panic is part of the test");
@@ -335,6 +349,7 @@ mod tests {
             }
         });
         drop(end);
+
         run_connection(streams.into(), log.clone(), ended).await;
         assert!(log.0.lock().unwrap().contains(&"answer"));
     }
@@ -342,16 +357,19 @@ mod tests {
     #[tokio::test]
     async fn other_sockets_are_read_between_calls_that_take_long() {
         let (end, ended) = mpsc::channel(1);
-        let (log, (sender, receiver)) =
-            (EventLog::default(), tokio::net::UnixDatagram::pair().unwrap());
+        let log = EventLog::default();
+        let (sender, receiver) = tokio::net::UnixDatagram::pair().unwrap();
         let other = log.clone();
         tokio::spawn(async move {
             receiver.readable().await.unwrap();
             other.add("other");
         });
+
         let sender = Arc::new(sender.into_std().unwrap());
         let streams = (0..20).map(|_| {
-            let (log, end, sender) = (log.clone(), end.clone(), Arc::clone(&sender));
+            let log = log.clone();
+            let end = end.clone();
+            let sender = Arc::clone(&sender);
             async move {
                 // Later datagrams may not fit, and are not needed.
                 let _ = sender.send(b"request");
@@ -362,10 +380,11 @@ mod tests {
         });
         let streams: Vec<_> = streams.collect();
         drop(end);
+
         tokio::spawn(run_connection(streams, log.clone(), ended)).await.unwrap();
         let log = log.0.lock().unwrap();
-        let before = log.iter().take_while(|it| **it != "other");
-        assert!(before.filter(|it| **it == "answer").count() <= 2, "{log:?}");
+        let before = log.iter().take_while(|event| **event != "other");
+        assert!(before.filter(|event| **event == "answer").count() <= 2, "{log:?}");
     }
 
     #[tokio::test]
@@ -374,7 +393,8 @@ mod tests {
         let (end, ended) = mpsc::channel(1);
         let log = EventLog::default();
         let streams = (0..ANSWER_COUNT).map(|_| {
-            let (log, end) = (log.clone(), end.clone());
+            let log = log.clone();
+            let end = end.clone();
             async move {
                 std::thread::sleep(MAX_ROUND_DURATION * 2);
                 log.add("answer");
@@ -383,6 +403,7 @@ mod tests {
         });
         let streams: Vec<_> = streams.collect();
         drop(end);
+
         let other = log.clone();
         tokio::spawn(async move {
             loop {
@@ -390,10 +411,11 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         });
+
         run_connection(streams, log.clone(), ended).await;
         let log = log.0.lock().unwrap();
-        let answers_in_a_row = log.split(|it| *it == "other");
-        let count = |it: &[&str]| it.iter().filter(|it| **it == "answer").count();
+        let answers_in_a_row = log.split(|event| *event == "other");
+        let count = |events: &[&str]| events.iter().filter(|event| **event == "answer").count();
         assert_eq!(answers_in_a_row.map(count).max(), Some(1), "{log:?}");
     }
 }
