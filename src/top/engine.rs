@@ -11,7 +11,7 @@ use quorate_io::proto::quoratepb::{ClientUsage, KeyUsageRequest};
 
 use super::clients::sum_loads;
 use super::members::{Mark, Members};
-use super::{Grouping, Options, Report, Source, TopError};
+use super::{Grouping, Options, Report, SizeSource, TopError};
 
 /// How long a member that still answers other calls may take for its sum.
 const SUM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -133,7 +133,7 @@ impl EngineSource {
             self.mark = Some(Mark { revision: sums.revision, at: asked_at });
             let is_compacted = mark.is_some_and(|it| sums.compacted > it.revision);
             let interval = mark.map(|it| asked_at.since(it.at));
-            let mut report = Report::new(Source::Member, prefix, sums, interval);
+            let mut report = Report::new(SizeSource::Member, prefix, sums, interval);
             report.add_status(&members.all[position].name, &status);
             if is_compacted {
                 report.warnings.push("writes that were compacted meanwhile are not counted".into());

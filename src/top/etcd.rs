@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::file::{Origin, sum_file};
 use super::members::{Mark, Members};
-use super::{OnProgress, Options, Progress, Report, Source, TopError};
+use super::{OnProgress, Options, Progress, Report, SizeSource, TopError};
 
 /// How long a member may send nothing. Quorate's engine reads all its data before the first piece.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -121,7 +121,7 @@ impl EtcdSource {
         let mut sums = writes.as_ref().map_or(&self.sums, |it| &it.sums).report(max_rows.into());
         sums.revision = self.revision;
         let interval = writes.as_ref().map(|it| it.interval);
-        let mut report = Report::new(Source::Snapshot, prefix, sums, interval);
+        let mut report = Report::new(SizeSource::Snapshot, prefix, sums, interval);
         report.add_status(&members.all[self.position].name, &self.status);
         report.quota_bytes = report.quota_bytes.or(self.quota_bytes);
         match writes {

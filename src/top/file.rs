@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use quorate_engine::snapshot_file::{Checksum, FileError, Summary, read_usage, verify_checksum};
 use quorate_engine::usage::PrefixSums;
 
-use super::{Grouping, OnProgress, Progress, Report, Source};
+use super::{Grouping, OnProgress, Progress, Report, SizeSource};
 
 /// The progress is told after this many bytes.
 const PROGRESS_STEP_BYTES: u64 = 1 << 20;
@@ -31,7 +31,7 @@ pub(crate) async fn report_on_file(
 ) -> Result<Report, FileError> {
     let (summary, sums) = sum_file(file, Origin::Argument, grouping, on_progress).await?;
     let mut report =
-        Report::new(Source::File, &grouping.prefix, sums.report(max_rows.into()), None);
+        Report::new(SizeSource::File, &grouping.prefix, sums.report(max_rows.into()), None);
     report.revision = summary.revision;
     report.file_bytes = Some(summary.database_bytes);
     Ok(report)

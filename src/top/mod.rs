@@ -23,7 +23,7 @@ use std::time::Duration;
 pub(crate) use clients::ClientLoad;
 pub(crate) use error::TopError;
 pub(crate) use file::report_on_file;
-pub(crate) use report::{Report, Row, Source, Usage};
+pub(crate) use report::{Report, Row, SizeSource, Usage};
 
 use self::engine::EngineSource;
 use self::etcd::EtcdSource;

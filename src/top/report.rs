@@ -14,7 +14,7 @@ use crate::visible_text::escape;
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Report {
-    pub(crate) source: Source,
+    pub(crate) source: SizeSource,
     /// The member whose keys were summed.
     pub(crate) member: Option<String>,
     pub(crate) prefix: String,
@@ -44,7 +44,7 @@ pub(crate) struct Report {
 /// Where the sizes come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Source {
+pub(crate) enum SizeSource {
     /// A member of Quorate's engine has summed them just now.
     Member,
     /// A snapshot that was downloaded at the start.
@@ -78,12 +78,12 @@ pub(crate) struct Usage {
 impl Report {
     /// `interval` is the time in which the writes of `sums` were counted, if they were.
     pub(super) fn new(
-        source: Source,
+        source: SizeSource,
         prefix: &[u8],
         sums: KeyUsage,
         interval: Option<Duration>,
     ) -> Report {
-        let has_writes = interval.is_some() || source == Source::File;
+        let has_writes = interval.is_some() || source == SizeSource::File;
         let usage = |amounts: Option<Amounts>| {
             let amounts = amounts.unwrap_or_default();
             Usage {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use super::operator;
-use super::platform::{self, Platform};
+use super::platform::{self, Provider};
 use super::wait::{seconds, until};
 
 /// On every namespace that the tests make.
@@ -32,7 +32,7 @@ pub(crate) struct Bed {
     pub(crate) next: String,
     /// The image of which the writer is the entrypoint.
     pub(crate) writer: String,
-    pub(crate) platform: Arc<dyn Platform>,
+    pub(crate) platform: Arc<dyn Provider>,
 }
 
 /// Done once in a run.

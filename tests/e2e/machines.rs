@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::bed::Bed;
 use super::disks::{create_volume, delete_volume};
-use super::platform::Platform;
+use super::platform::Provider;
 use super::restarts::{kill_until_it_waits, waits};
 use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
@@ -163,7 +163,7 @@ async fn a_machine_that_is_frozen_for_a_while_keeps_its_member() {
 }
 
 /// A member outlasts a fault of its machine, and no write fails meanwhile.
-async fn outlasts(name: &str, fault: fn(&dyn Platform, &str)) {
+async fn outlasts(name: &str, fault: fn(&dyn Provider, &str)) {
     sole_scenario(name, async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
@@ -210,13 +210,13 @@ async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
 
 /// Rules of a machine's packet filter, which hold until this is dropped.
 struct DroppedPackets<'a> {
-    platform: &'a dyn Platform,
+    platform: &'a dyn Provider,
     machine: &'a str,
     rule: String,
 }
 
 impl<'a> DroppedPackets<'a> {
-    fn new(platform: &'a dyn Platform, machine: &'a str, rule: String) -> Self {
+    fn new(platform: &'a dyn Provider, machine: &'a str, rule: String) -> Self {
         platform.run(machine, &format!("iptables -t raw -I {rule} -j DROP"));
         DroppedPackets { platform, machine, rule }
     }

@@ -39,7 +39,7 @@ const PASSWORD: &str = "a secret";
 /// How an installer sets up etcd. In the texts, `NAME` and `IP` stand for those of a host.
 #[derive(Clone, Copy)]
 struct Shape {
-    source: Source,
+    source: SettingsForm,
     user: u32,
     /// The scheme of the client URLs, and that of the peer URLs.
     schemes: [&'static str; 2],
@@ -52,14 +52,14 @@ struct Shape {
 
 /// Where etcd has its settings from.
 #[derive(Clone, Copy)]
-enum Source {
+enum SettingsForm {
     Environment,
     Flags,
     ConfigFile,
 }
 
 const KUBESPRAY: Shape = Shape {
-    source: Source::Environment,
+    source: SettingsForm::Environment,
     user: 0,
     schemes: ["https"; 2],
     certificate: "member-NAME",
@@ -73,14 +73,14 @@ const KUBESPRAY: Shape = Shape {
     has_users: false,
 };
 const KUBEASZ: Shape = Shape {
-    source: Source::Flags,
+    source: SettingsForm::Flags,
     certificate: "etcd",
     on_loopback: "http://127.0.0.1:2379",
     settings: &["wal-dir=", "max-request-bytes=10485760", "peer-cert-allowed-cn=etcd"],
     ..KUBESPRAY
 };
 const PIGSTY: Shape = Shape {
-    source: Source::ConfigFile,
+    source: SettingsForm::ConfigFile,
     user: NOBODY,
     certificate: "NAME",
     // etcd 3.4 ignores the last two.
@@ -141,7 +141,7 @@ impl Shape {
         settings.extend(self.settings.iter().map(ToString::to_string));
         for (_, side) in [(client, "client"), (peer, "peer")].iter().filter(|it| *it.0 == "https") {
             let prefix = match (self.source, *side) {
-                (Source::ConfigFile, _) => {
+                (SettingsForm::ConfigFile, _) => {
                     settings.push(format!("{side}-transport-security="));
                     "  "
                 }
@@ -156,11 +156,11 @@ impl Shape {
             );
         }
         let print = |(name, value): (&str, &str)| match self.source {
-            Source::Environment => {
+            SettingsForm::Environment => {
                 format!("ETCD_{}={value}\n", name.to_uppercase().replace('-', "_"))
             }
-            Source::Flags => format!("--{name}={value} "),
-            Source::ConfigFile => format!("{name}: {value}\n"),
+            SettingsForm::Flags => format!("--{name}={value} "),
+            SettingsForm::ConfigFile => format!("{name}: {value}\n"),
         };
         settings.iter().filter_map(|it| it.split_once('=')).map(print).collect()
     }
@@ -175,9 +175,9 @@ impl Shape {
                 .replace("NAME", &host.name)
                 .replace(&format!("ETCD_{}", host.name), "ETCD_NAME");
             let (file, arguments) = match self.source {
-                Source::Environment => ("/etc/etcd.conf", ""),
-                Source::Flags => ("/dev/null", &*config),
-                Source::ConfigFile => ("/etc/etcd.yaml", "--config-file /etc/etcd.yaml"),
+                SettingsForm::Environment => ("/etc/etcd.conf", ""),
+                SettingsForm::Flags => ("/dev/null", &*config),
+                SettingsForm::ConfigFile => ("/etc/etcd.yaml", "--config-file /etc/etcd.yaml"),
             };
             host.shell(&format!(
                 "install -d -o {0} /var/lib/etcd; touch /etc/etcd.conf; echo '{config}' >{file}; echo '{PASSWORD}' >/etc/etcd.pass

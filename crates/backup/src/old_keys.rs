@@ -15,11 +15,11 @@ use super::{Reader, Reserve, Resolved, Result, SparingWriter};
 #[derive(Debug)]
 pub struct OldKeys {
     file: File,
-    places: BTreeMap<Box<[u8]>, Place>,
+    places: BTreeMap<Box<[u8]>, ValueLocation>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct ValueLocation {
     offset: u64,
     length: usize,
     create_revision: i64,
@@ -40,7 +40,7 @@ impl Reader<'_> {
         let file = self.archive.scratch.file()?;
         let mut writer = SparingWriter::new(&file, Reserve::Whole);
         let mut offset = 0;
-        let mut places = BTreeMap::<Box<[u8]>, Place>::new();
+        let mut places = BTreeMap::<Box<[u8]>, ValueLocation>::new();
         self.read_records(resolved, |record| {
             let kv = &record.kv;
             if record.tombstone || !is_selected(kv) {
@@ -49,7 +49,7 @@ impl Reader<'_> {
             }
             let bytes = kv.encode_to_vec();
             writer.write_all(&bytes)?;
-            let place = Place { offset, length: bytes.len(), create_revision: kv.create_revision };
+            let place = ValueLocation { offset, length: bytes.len(), create_revision: kv.create_revision };
             places.insert(kv.key[..].into(), place);
             offset += bytes.len() as u64;
             Ok(())
@@ -87,7 +87,7 @@ impl OldKeys {
         self.places.get(key).map(|it| self.read(it)).transpose()
     }
 
-    fn read(&self, place: &Place) -> Result<KeyValue> {
+    fn read(&self, place: &ValueLocation) -> Result<KeyValue> {
         let mut bytes = vec![0; place.length];
         self.file.read_exact_at(&mut bytes, place.offset)?;
         Ok(KeyValue::decode(&bytes[..]).map_err(io::Error::from)?)

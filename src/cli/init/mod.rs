@@ -33,8 +33,8 @@ use crate::access::KUBEADM_MANIFEST;
                                   the same for any etcd")]
 pub(crate) struct Args {
     /// Where the cluster will run
-    #[arg(value_name = "PLACE", value_enum, default_value_t = Platform::Local)]
-    platform: Platform,
+    #[arg(value_name = "PLACE", value_enum, default_value_t = Template::Local)]
+    template: Template,
     /// The file to write; - prints it instead
     #[arg(short, long, value_name = "FILE", default_value = DEFAULT_FILE)]
     file: PathBuf,
@@ -49,7 +49,7 @@ pub(crate) struct Args {
 
 /// Where a cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Platform {
+enum Template {
     /// On this machine
     Local,
     /// On hosts with known addresses
@@ -64,8 +64,8 @@ const DEFAULT_FILE: &str = "cluster.yaml";
 
 /// The text of the file, and what to do with it. `file` is its path, quoted for a shell.
 fn describe(args: &Args, file: &str) -> Result<(String, String)> {
-    let (example, next) = match (args.platform, &args.manifest) {
-        (Platform::Kubeadm, manifest) => {
+    let (example, next) = match (args.template, &args.manifest) {
+        (Template::Kubeadm, manifest) => {
             let manifest = manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref());
             return if args.care.care {
                 care::describe(&args.care, &args.key, Some(manifest), &args.file, file)
@@ -74,21 +74,21 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
             };
         }
         (_, Some(_)) => refuse!("--manifest needs `quorate init kubeadm`"),
-        (Platform::Kubernetes, None) if args.care.care => refuse!(
+        (Template::Kubernetes, None) if args.care.care => refuse!(
             "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
         ),
         (_, None) if args.care.care => {
             return care::describe(&args.care, &args.key, None, &args.file, file);
         }
-        (Platform::Local, None) => {
+        (Template::Local, None) => {
             (include_str!("../../../deploy/samples/init-local.yaml"), "run it:  quorate up")
         }
-        (Platform::Hosts, None) => (
+        (Template::Hosts, None) => (
             include_str!("../../../deploy/samples/init-hosts.yaml"),
             "write your cluster's name and your hosts' addresses into it, run `quorate create-ca` \
              on it,\ncopy it and the CA's file to each host, and run there:  quorate install",
         ),
-        (Platform::Kubernetes, None) => (
+        (Template::Kubernetes, None) => (
             include_str!("../../../deploy/samples/init-kubernetes.yaml"),
             "create it:  kubectl apply",
         ),
@@ -101,7 +101,7 @@ fn describe(args: &Args, file: &str) -> Result<(String, String)> {
 
 pub(crate) fn run(args: Args) -> Result<()> {
     let path = &args.file;
-    let has_steps = args.platform == Platform::Kubeadm || args.care.care;
+    let has_steps = args.template == Template::Kubeadm || args.care.care;
     if path == Path::new("-") {
         let (text, next) = describe(&args, DEFAULT_FILE)?;
         print!("{text}");

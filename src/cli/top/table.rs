@@ -2,7 +2,7 @@
 
 use crate::cli::prelude::*;
 use crate::cli::terminal::view::wrap_words;
-use crate::top::{ClientLoad, Report, Row, Source, Usage};
+use crate::top::{ClientLoad, Report, Row, SizeSource, Usage};
 
 const USUAL_SEPARATORS: [char; 5] = [':', '|', '.', '_', '-'];
 const DEFAULT_ROWS: u16 = 20;
@@ -60,15 +60,15 @@ fn summary(report: &Report) -> [String; 2] {
     let mut store: Vec<_> = in_use.iter().map(|it| format!("{it} in use")).collect();
     // Only etcd's quota counts the unused space of its file.
     store
-        .extend(file.filter(|_| report.source != Source::Member).map(|it| format!("file of {it}")));
+        .extend(file.filter(|_| report.source != SizeSource::Member).map(|it| format!("file of {it}")));
     store.extend(report.quota_bytes.map(|it| format!("quota of {}", human_bytes(it))));
     store.extend(report.alarms.iter().map(|it| format!("alarm {it}")));
 
     let (member, revision) = (report.member.as_deref().unwrap_or_default(), report.revision);
     let sizes = match report.source {
-        Source::Member => format!("sizes of {member} at revision {revision}"),
-        Source::Snapshot => format!("sizes from a snapshot of {member} at revision {revision}"),
-        Source::File => format!("sizes at revision {revision}; writes since the last compaction"),
+        SizeSource::Member => format!("sizes of {member} at revision {revision}"),
+        SizeSource::Snapshot => format!("sizes from a snapshot of {member} at revision {revision}"),
+        SizeSource::File => format!("sizes at revision {revision}; writes since the last compaction"),
     };
     let rates = report.interval_seconds.map(|it| format!("; rates over {it:.1} s"));
     [store.join(", "), sizes + &rates.unwrap_or_default()]
@@ -167,7 +167,7 @@ fn client_table(clients: &[ClientLoad], max_rows: u16) -> Vec<String> {
 }
 
 fn writes_headings(report: &Report) -> [&'static str; 2] {
-    if report.source == Source::File { ["WRITES", "WRITTEN"] } else { ["WRITES/S", "WRITTEN/S"] }
+    if report.source == SizeSource::File { ["WRITES", "WRITTEN"] } else { ["WRITES/S", "WRITTEN/S"] }
 }
 
 fn writes(usage: &Usage) -> String {

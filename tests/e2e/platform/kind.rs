@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use super::{Platform, output_of};
+use super::{Provider, output_of};
 
 /// Defines `each_rule COMMAND`, which runs a command for each firewall rule that cuts a machine off.
 ///
@@ -33,7 +33,7 @@ impl Kind {
     }
 }
 
-impl Platform for Kind {
+impl Provider for Kind {
     fn machines(&self) -> [String; 3] {
         ["", "2", "3"].map(|number| format!("{}-worker{number}", self.cluster))
     }

@@ -12,7 +12,7 @@ use super::bed::variable;
 /// A Kubernetes that was made for the tests.
 ///
 /// A machine is named as its Node is, which is also its label `kubernetes.io/hostname`.
-pub(crate) trait Platform: Send + Sync {
+pub(crate) trait Provider: Send + Sync {
     /// The machines that run pods. Each is a zone of its own, by `topology.kubernetes.io/zone`.
     /// DNS and the control plane run on none of them.
     fn machines(&self) -> [String; 3];
@@ -45,7 +45,7 @@ pub(crate) trait Platform: Send + Sync {
 }
 
 /// The platform that the environment names.
-pub(crate) fn from_environment() -> Option<Arc<dyn Platform>> {
+pub(crate) fn from_environment() -> Option<Arc<dyn Provider>> {
     if let Some(program) = variable("QUORATE_E2E_TESTBED") {
         return Some(Arc::new(testbed::Testbed { program }));
     }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{Platform, output_of};
+use super::{Provider, output_of};
 
 pub(super) struct Testbed {
     /// The path of `testbed`.
@@ -18,7 +18,7 @@ impl Testbed {
     }
 }
 
-impl Platform for Testbed {
+impl Provider for Testbed {
     fn machines(&self) -> [String; 3] {
         [1, 2, 3].map(|number| format!("node-{number}"))
     }
