@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_testkit::broken_files::{BrokenFiles, Fault, assert_all_named};
+use quorate_testkit::disks::broken_files::{BrokenFiles, Fault, assert_all_named};
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_embedded;
 use quorate_testkit::wait::eventually;

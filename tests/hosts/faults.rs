@@ -1,8 +1,8 @@
 //! The faults of the random rounds: how each begins and ends on a host.
 
 use quorate_testkit::chance::Chance;
+use quorate_testkit::disks::undo::Loss;
 use quorate_testkit::process::Signal;
-use quorate_testkit::undo::Loss;
 
 use crate::agent::ABORT;
 use crate::host::{Host, delete_dir_if_exists};

@@ -12,14 +12,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
+use quorate_testkit::disks::power::{Power, SYNC_MICROS};
+use quorate_testkit::disks::undo::{Loss, take_away};
 use quorate_testkit::files::copy_dir;
 pub(crate) use quorate_testkit::files::delete_dir_if_exists;
 use quorate_testkit::known_homes::HOMES;
 use quorate_testkit::member::Engine;
 use quorate_testkit::namespaces::{MACHINE, shell};
-use quorate_testkit::power::{Power, SYNC_MICROS};
 use quorate_testkit::process::{Process, Ran, Signal, arguments};
-use quorate_testkit::undo::{Loss, take_away};
 use quorate_testkit::wait::{SOON, eventually};
 
 use crate::lab::CLUSTER;

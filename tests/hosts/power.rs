@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
+use quorate_testkit::disks::power::Power;
+use quorate_testkit::disks::undo::Loss;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
-use quorate_testkit::power::Power;
 use quorate_testkit::process::Signal;
-use quorate_testkit::undo::Loss;
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};

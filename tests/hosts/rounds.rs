@@ -11,13 +11,13 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use quorate_testkit::chance::{Chance, mix};
+use quorate_testkit::disks::power::Power;
 use quorate_testkit::history::History;
 use quorate_testkit::linearizability::check::check;
 use quorate_testkit::linearizability::clients::{Clients, Habit};
 use quorate_testkit::linearizability::truth::Truth;
 use quorate_testkit::linearizability::watchers::{Watchers, compare, same_everywhere};
 use quorate_testkit::member::Engine;
-use quorate_testkit::power::Power;
 use quorate_testkit::{on_embedded, test_name, wire};
 
 use crate::agent::KILLED;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::slice::from_ref;
 
 use quorate_cluster::ExitKind;
-use quorate_testkit::failing_disk::FailingDisk;
+use quorate_testkit::disks::failing_disk::FailingDisk;
 use quorate_testkit::files::flip_stored_text;
 use quorate_testkit::member::{Engine, Member, succeeded};
 use quorate_testkit::process::Ran;

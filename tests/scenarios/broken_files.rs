@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_testkit::broken_files::{BrokenFiles, Fault, assert_all_named};
 use quorate_testkit::cluster::Cluster;
+use quorate_testkit::disks::broken_files::{BrokenFiles, Fault, assert_all_named};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::wait::eventually;

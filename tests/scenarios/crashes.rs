@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_testkit::cluster::Cluster;
+use quorate_testkit::disks::slow_reads::SlowReads;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, kill_all_of};
-use quorate_testkit::slow_reads::SlowReads;
 use quorate_testkit::wait::{SOON, eventually, now};
 use quorate_testkit::wire::Member;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd, quorate_binary};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_testkit::cluster::Cluster;
-use quorate_testkit::hanging_disk::HangingDisks;
+use quorate_testkit::disks::hanging_disk::HangingDisks;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::report::Report;

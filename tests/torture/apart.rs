@@ -2,8 +2,8 @@
 
 use std::env;
 
+use quorate_testkit::disks::power::Power;
 use quorate_testkit::namespaces::{can_run, test_in};
-use quorate_testkit::power::Power;
 use quorate_testkit::{skip_outside_ci, test_name};
 
 use crate::network;

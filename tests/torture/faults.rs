@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_testkit::chance::Chance;
+use quorate_testkit::disks::hanging_disk::Hang;
+use quorate_testkit::disks::undo::{Loss, Taken};
 use quorate_testkit::files::delete_dir_if_exists;
-use quorate_testkit::hanging_disk::Hang;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
 use quorate_testkit::small_disk::fill;
-use quorate_testkit::undo::{Loss, Taken};
 
 use crate::apart::Means;
 use crate::network;

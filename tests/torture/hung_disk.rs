@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_client::Client;
 use quorate_testkit::chance::Chance;
 use quorate_testkit::cluster::Cluster;
-use quorate_testkit::hanging_disk::HangingDisks;
+use quorate_testkit::disks::hanging_disk::HangingDisks;
 use quorate_testkit::linearizability::check::check;
 use quorate_testkit::linearizability::clients::{Clients, Habit};
 use quorate_testkit::linearizability::truth::Truth;

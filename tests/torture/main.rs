@@ -50,7 +50,7 @@ fn torture_under_up_loses_nothing_and_no_step_is_unsafe() {
 /// The instruments themselves: if they did nothing, the rounds would prove nothing.
 #[test]
 fn the_shim_steps_the_wall_clock_of_whom_it_is_told_to() {
-    let power = quorate_testkit::power::Power::new();
+    let power = quorate_testkit::disks::power::Power::new();
     let dir = tempfile::tempdir().unwrap();
     let date = |node: &str| -> i64 {
         let mut date = std::process::Command::new("date");

@@ -7,11 +7,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use quorate_testkit::cluster::Cluster;
-use quorate_testkit::hanging_disk::HangingDisks;
+use quorate_testkit::disks::hanging_disk::HangingDisks;
+use quorate_testkit::disks::power::SYNC_MICROS;
+use quorate_testkit::disks::undo::{Loss, Taken, take_away};
 use quorate_testkit::home::Home;
-use quorate_testkit::power::SYNC_MICROS;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
-use quorate_testkit::undo::{Loss, Taken, take_away};
 use quorate_testkit::wait::{SOON, eventually, now};
 use quorate_testkit::wire;
 

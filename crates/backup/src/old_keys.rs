@@ -49,7 +49,8 @@ impl Reader<'_> {
             }
             let bytes = kv.encode_to_vec();
             writer.write_all(&bytes)?;
-            let place = ValueLocation { offset, length: bytes.len(), create_revision: kv.create_revision };
+            let place =
+                ValueLocation { offset, length: bytes.len(), create_revision: kv.create_revision };
             places.insert(kv.key[..].into(), place);
             offset += bytes.len() as u64;
             Ok(())

@@ -11,19 +11,17 @@
     reason = "only tests use this crate, and they fail by panicking"
 )]
 
-pub mod broken_files;
 mod built;
 pub mod chance;
 pub mod changed_etcd;
 pub mod client_threads;
 pub mod cluster;
 pub mod commands;
+pub mod disks;
 pub mod distance;
 mod engines;
 pub mod etcdctl;
-pub mod failing_disk;
 pub mod files;
-pub mod hanging_disk;
 pub mod history;
 pub mod home;
 pub mod known_homes;
@@ -32,14 +30,11 @@ pub mod manual;
 pub mod member;
 pub mod namespaces;
 pub mod ports;
-pub mod power;
 pub mod process;
 pub mod report;
 mod skip;
-pub mod slow_reads;
 pub mod small_disk;
 pub mod spec;
-pub mod undo;
 pub mod up;
 pub mod wait;
 pub mod wire;

@@ -59,8 +59,9 @@ fn summary(report: &Report) -> [String; 2] {
     let (in_use, file) = (report.bytes_in_use.map(human_bytes), report.file_bytes.map(human_bytes));
     let mut store: Vec<_> = in_use.iter().map(|it| format!("{it} in use")).collect();
     // Only etcd's quota counts the unused space of its file.
-    store
-        .extend(file.filter(|_| report.source != SizeSource::Member).map(|it| format!("file of {it}")));
+    store.extend(
+        file.filter(|_| report.source != SizeSource::Member).map(|it| format!("file of {it}")),
+    );
     store.extend(report.quota_bytes.map(|it| format!("quota of {}", human_bytes(it))));
     store.extend(report.alarms.iter().map(|it| format!("alarm {it}")));
 
@@ -68,7 +69,9 @@ fn summary(report: &Report) -> [String; 2] {
     let sizes = match report.source {
         SizeSource::Member => format!("sizes of {member} at revision {revision}"),
         SizeSource::Snapshot => format!("sizes from a snapshot of {member} at revision {revision}"),
-        SizeSource::File => format!("sizes at revision {revision}; writes since the last compaction"),
+        SizeSource::File => {
+            format!("sizes at revision {revision}; writes since the last compaction")
+        }
     };
     let rates = report.interval_seconds.map(|it| format!("; rates over {it:.1} s"));
     [store.join(", "), sizes + &rates.unwrap_or_default()]
@@ -167,7 +170,11 @@ fn client_table(clients: &[ClientLoad], max_rows: u16) -> Vec<String> {
 }
 
 fn writes_headings(report: &Report) -> [&'static str; 2] {
-    if report.source == SizeSource::File { ["WRITES", "WRITTEN"] } else { ["WRITES/S", "WRITTEN/S"] }
+    if report.source == SizeSource::File {
+        ["WRITES", "WRITTEN"]
+    } else {
+        ["WRITES/S", "WRITTEN/S"]
+    }
 }
 
 fn writes(usage: &Usage) -> String {

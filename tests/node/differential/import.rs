@@ -21,12 +21,12 @@ use quorate_io::proto::etcdserverpb::{
 };
 use quorate_io::proto::mvccpb::KeyValue;
 use quorate_testkit::chance::Chance;
+use quorate_testkit::disks::power::Power;
+use quorate_testkit::disks::undo::{Loss, take_away};
 use quorate_testkit::files::{copy_dir, delete_dir, delete_dir_if_exists};
 use quorate_testkit::member::Engine::{Embedded, Etcd};
 use quorate_testkit::member::{Member, free_url, succeeded};
-use quorate_testkit::power::Power;
 use quorate_testkit::small_disk::SmallDisk;
-use quorate_testkit::undo::{Loss, take_away};
 use rustix::process::Signal;
 
 use super::variable;

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_testkit::client_threads::CLIENT_THREADS;
+use quorate_testkit::disks::power::Power;
+use quorate_testkit::disks::undo::{Loss, Taken};
 use quorate_testkit::member::{Engine, Member, found_together};
-use quorate_testkit::power::Power;
 use quorate_testkit::spec::Addresses;
-use quorate_testkit::undo::{Loss, Taken};
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
-use quorate_testkit::wire::{block_on, channel};
+use quorate_testkit::wire::{self, block_on, channel};
 
 /// Far more than anything here takes; what takes this long has failed.
 pub(crate) const LONG: Duration = Duration::from_secs(180);
@@ -150,7 +149,7 @@ impl Nodes {
     /// Takes away what the node, which does not run, has not synced.
     pub(crate) fn loses_power(node: &Node, loss: Loss) -> Taken {
         assert!(!node.is_started());
-        quorate_testkit::undo::take_away(&node.home, &node.undo, loss)
+        quorate_testkit::disks::undo::take_away(&node.home, &node.undo, loss)
     }
 
     /// Waits until these have the same history; the revision at which they were compared.

@@ -2,8 +2,8 @@
 //! come again. Nothing that was acknowledged may be missing on any of them afterwards.
 
 use quorate_testkit::chance::Chance;
-use quorate_testkit::power::Power;
-use quorate_testkit::undo::{Loss, Taken};
+use quorate_testkit::disks::power::Power;
+use quorate_testkit::disks::undo::{Loss, Taken};
 use quorate_testkit::wait::now;
 
 use crate::durability::load::Load;

@@ -4,8 +4,8 @@ use std::fs;
 
 use quorate_backup::{Point, Schedule, format_time, parse_time};
 use quorate_io::clock::Clock;
+use quorate_testkit::disks::power::Power;
 use quorate_testkit::member::{Engine, Member};
-use quorate_testkit::power::Power;
 
 use super::support::{Backups, put};
 

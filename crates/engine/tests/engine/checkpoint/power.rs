@@ -5,8 +5,8 @@ use std::process::Command;
 use std::{env, fs};
 
 use quorate_engine::checkpoint::{Batch, Checkpoint, CheckpointDirectory};
-use quorate_testkit::power::Power;
-use quorate_testkit::undo::{Loss, take_away};
+use quorate_testkit::disks::power::Power;
+use quorate_testkit::disks::undo::{Loss, take_away};
 use tempfile::TempDir;
 
 use crate::checkpoint::migration::{RELEASES, assert_opens_whole, unpack};

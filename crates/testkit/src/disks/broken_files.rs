@@ -29,7 +29,7 @@ impl BrokenFiles {
     #[allow(clippy::new_without_default, reason = "it runs a compiler")]
     pub fn new() -> BrokenFiles {
         BrokenFiles {
-            library: preload_library("broken_files"),
+            library: preload_library("disks/broken_files"),
             links: TempDir::new().expect("a directory"),
         }
     }

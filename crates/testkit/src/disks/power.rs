@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tempfile::TempPath;
 
-use super::built::preload_library;
+use crate::built::preload_library;
 
 /// What each sync takes at least, so that there is always something that is not durable yet.
 pub const SYNC_MICROS: &str = "1500";
@@ -20,7 +20,7 @@ pub struct Power {
 
 impl Power {
     pub fn new() -> Power {
-        Power { shim: preload_library("shim"), is_deaf: false }
+        Power { shim: preload_library("disks/shim"), is_deaf: false }
     }
 
     /// The library, for whoever sets its variables by himself; `shim.c` tells them.

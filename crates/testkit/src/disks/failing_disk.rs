@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tempfile::{TempDir, TempPath};
 
-use super::built::preload_library;
+use crate::built::preload_library;
 
 /// A disk that works until [`FailingDisk::fail`].
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct FailingDisk {
 impl FailingDisk {
     pub fn new() -> FailingDisk {
         let dir = TempDir::new().expect("a directory");
-        FailingDisk { library: preload_library("failing_disk"), dir }
+        FailingDisk { library: preload_library("disks/failing_disk"), dir }
     }
 
     /// The variables for a process whose files are on this disk if their path contains `part`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tempfile::TempPath;
 
-use super::built::preload_library;
+use crate::built::preload_library;
 
 /// Nodes can be started with slow reads until this is dropped.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub struct SlowReads(Arc<TempPath>);
 
 impl SlowReads {
     pub fn new() -> SlowReads {
-        SlowReads(preload_library("slow_reads"))
+        SlowReads(preload_library("disks/slow_reads"))
     }
 
     /// The variable with which `up` has to be started. Its nodes inherit it.

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use tempfile::TempPath;
 
-use super::built::preload_library;
-use super::home::Home;
+use crate::built::preload_library;
+use crate::home::Home;
 
 /// The disks of the nodes of one home.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl HangingDisks {
     pub fn new(home: &Home) -> HangingDisks {
         let links = home.dir().join("hanging");
         fs::create_dir_all(&links).expect("a test can write its own directory");
-        HangingDisks { library: preload_library("hanging_disk"), home: home.path(), links }
+        HangingDisks { library: preload_library("disks/hanging_disk"), home: home.path(), links }
     }
 
     /// The variables with which `up` has to be started. Its nodes inherit them.

@@ -7,7 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::chance::mix;
+use crate::chance::mix;
 
 /// What a power loss takes of what was not durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,12 +88,13 @@ fn read(journal: &Path) -> Vec<Record> {
 
 /// The records of all lives since the last decision, in order.
 fn lives(undo: &Path) -> Vec<Record> {
-    let entries = fs::read_dir(undo).expect("a directory").flatten().map(|it| it.path());
-    let is_journal = |it: &PathBuf| it.to_string_lossy().contains("/journal-");
+    let entries = fs::read_dir(undo).expect("a directory").flatten().map(|entry| entry.path());
+    let is_journal = |path: &PathBuf| path.to_string_lossy().contains("/journal-");
     let mut journals: Vec<_> = entries.filter(is_journal).collect();
     journals.sort();
+
     assert!(!journals.is_empty(), "the shim wrote no journal in {}", undo.display());
-    journals.iter().flat_map(|it| read(it)).collect()
+    journals.iter().flat_map(|journal| read(journal)).collect()
 }
 
 /// Takes back below `dir` what was not durable, and forgets the journals in `undo`. Whoever wrote
@@ -101,42 +102,50 @@ fn lives(undo: &Path) -> Vec<Record> {
 pub fn take_away(dir: &Path, undo: &Path, loss: Loss) -> Taken {
     let mut records = lives(undo);
     let mut covered = BTreeMap::<u64, u64>::new();
-    for sync in records.iter().filter(|it| it.kind == b'S') {
+    for sync in records.iter().filter(|record| record.kind == b'S') {
         let up_to = covered.entry(sync.inode).or_default();
         *up_to = sync.x.max(*up_to);
     }
+
     // A directory that is durably gone takes with it what was not durable in it; its inode may
     // be another's by now.
     let is_covered =
-        |it: &Record, inode| covered.get(&inode).is_some_and(|up_to| it.number <= *up_to);
+        |record: &Record, inode| covered.get(&inode).is_some_and(|up_to| record.number <= *up_to);
     let mut gone = BTreeMap::<u64, u64>::new();
-    for it in records.iter().rev().filter(|it| it.kind == b'D') {
-        if is_covered(it, it.inode) || gone.get(&it.inode).is_some_and(|at| it.number < *at) {
-            gone.entry(it.x).or_insert(it.number);
+    for removal in records.iter().rev().filter(|record| record.kind == b'D') {
+        if is_covered(removal, removal.inode)
+            || gone.get(&removal.inode).is_some_and(|at| removal.number < *at)
+        {
+            gone.entry(removal.x).or_insert(removal.number);
         }
     }
-    records.retain(|it| {
-        let inode = if it.is_name() { it.directory() } else { it.inode };
-        let went = it.is_name() && gone.get(&inode).is_some_and(|at| it.number < *at);
-        it.kind != b'S' && !is_covered(it, inode) && !went
+
+    records.retain(|record| {
+        let inode = if record.is_name() { record.directory() } else { record.inode };
+        let went = record.is_name() && gone.get(&inode).is_some_and(|at| record.number < *at);
+        record.kind != b'S' && !is_covered(record, inode) && !went
     });
+
     let mut paths = Paths::of(&[dir, undo]);
     let writes = take_writes(&records, &paths, loss);
     let mut taken = Taken { writes, ..Taken::default() };
-    let names: Vec<&Record> = records.iter().filter(|it| it.is_name()).collect();
+
+    let names: Vec<&Record> = records.iter().filter(|record| record.is_name()).collect();
     let from = first_lost(&names, loss);
     // A removal that happens to last takes the earlier changes in that directory with it, too.
     let mut removed = BTreeSet::new();
-    for it in names.iter().rev() {
-        let is_lost = it.number >= from[&it.directory()] && !removed.contains(&it.directory());
-        if it.kind == b'D' && !is_lost {
-            removed.insert(it.x);
+    for change in names.iter().rev() {
+        let is_lost =
+            change.number >= from[&change.directory()] && !removed.contains(&change.directory());
+        if change.kind == b'D' && !is_lost {
+            removed.insert(change.x);
         }
         if is_lost {
-            paths.take_name(it, undo);
+            paths.take_name(change, undo);
             taken.names += 1;
         }
     }
+
     fs::remove_dir_all(undo).unwrap();
     fs::create_dir(undo).unwrap();
     taken
@@ -145,34 +154,38 @@ pub fn take_away(dir: &Path, undo: &Path, loss: Loss) -> Taken {
 fn take_writes(records: &[Record], paths: &Paths, loss: Loss) -> usize {
     let mut open = BTreeMap::<u64, File>::new();
     let mut taken = 0;
-    for it in records.iter().rev().filter(|it| it.kind == b'W') {
-        let Some(path) = paths.files.get(&it.inode) else { continue };
+    for write in records.iter().rev().filter(|record| record.kind == b'W') {
+        let Some(path) = paths.files.get(&write.inode) else { continue };
         let file = open
-            .entry(it.inode)
+            .entry(write.inode)
             .or_insert_with(|| OpenOptions::new().read(true).write(true).open(path).unwrap());
-        taken += usize::from(take_write(it, file, loss));
+        taken += usize::from(take_write(write, file, loss));
     }
     taken
 }
 
 /// Whether anything of it was taken.
-fn take_write(it: &Record, file: &File, loss: Loss) -> bool {
-    let (offset, size_before) = (it.x, it.y);
+fn take_write(write: &Record, file: &File, loss: Loss) -> bool {
+    let offset = write.x;
+    let size_before = write.y;
     let size = |file: &File| file.metadata().unwrap().len();
+
     let seed = match loss {
         Loss::All => {
-            file.write_all_at(&it.more, offset).unwrap();
+            file.write_all_at(&write.more, offset).unwrap();
             file.set_len(size_before).unwrap();
             return true;
         }
-        Loss::Part(seed) => mix(seed ^ it.inode.rotate_left(32)),
+        Loss::Part(seed) => mix(seed ^ write.inode.rotate_left(32)),
     };
+
     // The same choice for each write of a file, and of each to a sector.
     let is_length_lost = seed.is_multiple_of(2);
     if is_length_lost && size(file) != size_before {
         file.set_len(size_before).unwrap();
     }
-    let end = (offset + it.z).min(size(file));
+
+    let end = (offset + write.z).min(size(file));
     let mut any = is_length_lost;
     for sector in offset / 512..end.div_ceil(512) {
         if mix(seed ^ sector).is_multiple_of(3) {
@@ -181,7 +194,7 @@ fn take_write(it: &Record, file: &File, loss: Loss) -> bool {
         let from = (sector * 512).max(offset);
         let bytes: Vec<u8> = (from..((sector + 1) * 512).min(end))
             .map(|at| usize::try_from(at - offset).unwrap())
-            .map(|n| it.more.get(n).copied().unwrap_or(0))
+            .map(|n| write.more.get(n).copied().unwrap_or(0))
             .collect();
         file.write_all_at(&bytes, from).unwrap();
         any = true;
@@ -192,9 +205,10 @@ fn take_write(it: &Record, file: &File, loss: Loss) -> bool {
 /// From which record on the names of each directory are lost.
 fn first_lost(names: &[&Record], loss: Loss) -> BTreeMap<u64, u64> {
     let mut of = BTreeMap::<u64, Vec<u64>>::new();
-    for it in names {
-        of.entry(it.directory()).or_default().push(it.number);
+    for change in names {
+        of.entry(change.directory()).or_default().push(change.number);
     }
+
     let from = |inode: u64, numbers: Vec<u64>| match loss {
         Loss::All => numbers[0],
         Loss::Part(seed) => {
@@ -202,6 +216,7 @@ fn first_lost(names: &[&Record], loss: Loss) -> BTreeMap<u64, u64> {
             numbers.get(usize::try_from(kept).unwrap()).copied().unwrap_or(u64::MAX)
         }
     };
+
     of.into_iter().map(|(inode, numbers)| (inode, from(inode, numbers))).collect()
 }
 
@@ -240,13 +255,14 @@ impl Paths {
     }
 
     /// The reverse of one change, all later ones being undone already.
-    fn take_name(&mut self, it: &Record, undo: &Path) {
+    fn take_name(&mut self, change: &Record, undo: &Path) {
         let at = |inode: u64| self.dirs.get(&inode).cloned();
-        let (name, target) = it.names();
-        let Some(dir) = at(it.inode) else { panic!("no directory for {it:?}") };
+        let (name, target) = change.names();
+        let Some(dir) = at(change.inode) else { panic!("no directory for {change:?}") };
         let path = dir.join(name);
-        let grave = undo.join(format!("grave-{}", it.number));
-        match it.kind {
+        let grave = undo.join(format!("grave-{}", change.number));
+
+        match change.kind {
             // Unless it has gone to another directory since, durably.
             b'C' if !path.exists() => {}
             b'C' => fs::remove_file(&path).unwrap(),
@@ -255,14 +271,14 @@ impl Paths {
             b'U' => fs::hard_link(&grave, &path).unwrap(),
             b'D' => {
                 fs::create_dir(&path).unwrap();
-                self.back.insert(it.x);
-                self.dirs.insert(it.x, path);
+                self.back.insert(change.x);
+                self.dirs.insert(change.x, path);
             }
             _ => {
-                let Some(new) = at(it.x) else { panic!("no directory for {it:?}") };
+                let Some(new) = at(change.x) else { panic!("no directory for {change:?}") };
                 let new = new.join(target);
                 fs::rename(&new, &path).unwrap();
-                if it.y == 1 {
+                if change.y == 1 {
                     fs::hard_link(&grave, &new).unwrap();
                 }
                 if path.is_dir() {
