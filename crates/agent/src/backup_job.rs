@@ -297,3 +297,23 @@ impl BackupJob {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_older_lines_of_the_log_are_deleted_with_the_home() {
+        let root = tempfile::tempdir().unwrap();
+        let home = ClusterHome::new(root.path().join("home"));
+        home.create().unwrap();
+
+        std::fs::write(home.backup_log(), "a line\n").unwrap();
+        let mut log = LogFile::new(home.backup_log());
+        log.rotate().unwrap();
+        assert!(log.previous_path().exists());
+
+        assert_eq!(home.delete_own_files().unwrap(), [""; 0]);
+        assert!(!home.dir().exists());
+    }
+}

@@ -20,10 +20,10 @@ use super::{ClusterHome, ClusterHomeError, io_error, read_config};
 const HOME_FILES: [&str; 24] = [
     "apply.json",
     "auth.json",
+    "backup.1",
     "backup.endpoints",
     "backup.json",
     "backup.log",
-    "backup.log.1",
     "backup.scratch",
     "external.json",
     "former-etcd",
