@@ -98,9 +98,10 @@ impl AcceptErrorLogger {
         if !self.0.try_acquire() {
             return;
         }
+
         // These errors mean that this process, or the whole machine, has reached its limit of open
         // files.
-        let out_of_files = [Errno::MFILE, Errno::NFILE].map(|it| Some(it.raw_os_error()));
+        let out_of_files = [Errno::MFILE, Errno::NFILE].map(|errno| Some(errno.raw_os_error()));
         if out_of_files.contains(&error.raw_os_error()) {
             tracing::error!(
                 %error,
@@ -154,6 +155,7 @@ pub fn describe_listen_error(address: SocketAddr, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrInUse {
         return format!("cannot listen on {address}: {error}");
     }
+
     let process = match find_listening_process(address) {
         Some((pid, command)) => format!("pid {pid} ({command}) has it"),
         None => "another process has it".to_owned(),
@@ -169,12 +171,13 @@ pub fn find_listening_process(address: SocketAddr) -> Option<(u32, String)> {
         .flat_map(|table| listening_inodes(table, address))
         .collect();
     let sockets: Vec<_> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
+
     let processes = fs::read_dir("/proc").ok()?;
-    let pids = processes.flatten().filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
-    pids.into_iter().find(|pid| has_socket(*pid, &sockets)).map(|pid| {
-        let command = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        (pid, command.trim().to_owned())
-    })
+    let mut pids =
+        processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let pid = pids.find(|pid| has_socket(*pid, &sockets))?;
+    let command = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    Some((pid, command.trim().to_owned()))
 }
 
 /// Formats an address as in `/proc/net/tcp`: every four bytes are read as one number in the
@@ -198,7 +201,10 @@ fn listening_inodes(table: &str, address: SocketAddr) -> Vec<String> {
         let is_match = u16::from_str_radix(port, 16) == Ok(address.port())
             && (is_wildcard || ip == format_kernel_address(address.ip()))
             && fields.get(3) == Some(&LISTEN_STATE);
-        is_match.then(|| fields.get(9).map(|s| (*s).to_owned()))?
+        if !is_match {
+            return None;
+        }
+        fields.get(9).map(|inode| (*inode).to_owned())
     };
     text.lines().skip(1).filter_map(inode).collect()
 }
@@ -207,7 +213,7 @@ fn has_socket(pid: u32, sockets: &[String]) -> bool {
     let Ok(fds) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     fds.flatten()
         .filter_map(|fd| fs::read_link(fd.path()).ok())
-        .any(|link| sockets.iter().any(|s| link.as_os_str() == s.as_str()))
+        .any(|link| sockets.iter().any(|socket| link.as_os_str() == socket.as_str()))
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ impl Cluster {
             cluster: of(&object.metadata.name),
             namespace: of(&object.metadata.namespace),
         };
+
         Cluster {
             names,
             node_image: node_image.to_owned(),
@@ -112,7 +113,9 @@ impl Cluster {
     ) -> bool {
         let is_pruned = is_pruned_form(object.status.as_ref(), &sent);
         let has_begun = is_pruned && self.pruned_at.is_none();
-        (self.pruned_at, self.object.status) = (is_pruned.then_some(now), Some(sent));
+
+        self.pruned_at = is_pruned.then_some(now);
+        self.object.status = Some(sent);
         self.set_object(object);
         has_begun
     }
@@ -139,14 +142,14 @@ impl Cluster {
 
     /// Whether a replacement is being prepared. No watch reports on trial pods.
     pub(crate) fn has_successors(&self) -> bool {
-        self.status().places.values().any(|it| it.successor.is_some())
+        self.status().places.values().any(|place| place.successor.is_some())
     }
 
     /// Whether the recorded founding has been given up and there is no new one yet.
     pub(crate) fn is_founding_given_up(&self) -> bool {
         let status = self.status();
-        let founding = status.founding.as_ref().filter(|it| it.cluster.is_none());
-        founding.is_some_and(|it| status.given_up == Some(it.id))
+        let founding = status.founding.as_ref().filter(|founding| founding.cluster.is_none());
+        founding.is_some_and(|founding| status.given_up == Some(founding.id))
     }
 
     /// Resolves the spec with the addresses that follow from the places.
@@ -161,14 +164,19 @@ impl Cluster {
             })
             .collect();
         let mut wanted = file.resolve_on_kubernetes(&places)?.with_tls(&self.tls_stage(), TLS_DIR);
-        let founding = self.status().founding.as_ref().filter(|it| it.cluster.is_none());
+
+        let founding =
+            self.status().founding.as_ref().filter(|founding| founding.cluster.is_none());
         let corrected = founding.and_then(|_| self.object.spec.token.clone());
         let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
         wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
+
         wanted.is_restored |= self.status().is_recovering();
         wanted.follow_defaults(self.status().defaults());
         wanted.follow_standby_record(self.object.standby_record());
-        Ok(wanted.with_fallback(self.fallback.as_ref().map(|it| &it.setup)).into_owned())
+        Ok(wanted
+            .with_fallback(self.fallback.as_ref().map(|fallback| &fallback.setup))
+            .into_owned())
     }
 
     /// The cluster token: the one that the cluster was founded with, or the one in the spec.
@@ -180,7 +188,7 @@ impl Cluster {
         }
         self.object.spec.token.clone().unwrap_or_else(|| {
             let uid = self.object.metadata.uid.as_deref().unwrap_or_default();
-            let short: String = uid.chars().filter(|c| *c != '-').take(8).collect();
+            let short: String = uid.chars().filter(|character| *character != '-').take(8).collect();
             format!("{}-{short}", self.names.cluster)
         })
     }
@@ -202,14 +210,17 @@ impl Cluster {
         let url = self.names.member_addresses(&self.object.spec, &place.pod).peer_url;
         place.member.or_else(|| {
             let founding = self.status().founding.as_ref()?;
-            let url = founding.nodes.values().find(|it| with_scheme(it, false) == url)?;
+            let url = founding
+                .nodes
+                .values()
+                .find(|founder_url| with_scheme(founder_url, false) == url)?;
             Some(founding_member_id([url.as_str()], &founding.token))
         })
     }
 
     /// The stage in which pods are created.
     pub(crate) fn tls_stage(&self) -> TlsStage {
-        self.tls_status.as_ref().map(|it| it.stage.clone()).unwrap_or_default()
+        self.tls_status.as_ref().map(|tls| tls.stage.clone()).unwrap_or_default()
     }
 
     /// The stage that the spec asks for, or that the cluster has by default.
@@ -227,7 +238,8 @@ pub(crate) struct Fallback {
 
 /// Whether the stored status differs from the whole one, and only in details.
 fn is_pruned_form(stored: Option<&ClusterStatus>, whole: &ClusterStatus) -> bool {
-    stored.is_some_and(|it| it != whole && without_details(it) == without_details(whole))
+    stored
+        .is_some_and(|stored| stored != whole && without_details(stored) == without_details(whole))
 }
 
 /// A status without the fields that the CRD of 0.4 lacks. They only report. A field on
@@ -264,6 +276,7 @@ mod tests {
         assert!(cluster.has_status(&sent, NOW));
         let later = Timestamp(NOW.0 + PRUNED_STATUS_RETRY_MS);
         assert!(!cluster.has_status(&sent, later));
+
         let whole = ClusterObject { status: Some(sent.clone()), ..stored.clone() };
         assert!(!cluster.set_written_object(whole, sent.clone(), later));
         cluster.set_object(stored);

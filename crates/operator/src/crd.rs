@@ -49,6 +49,7 @@ pub fn crd() -> Result<CustomResourceDefinition, CrdError> {
         short_names: Some(vec!["etcd".to_owned()]),
         categories: Some(vec!["quorate".to_owned()]),
     };
+
     Ok(CustomResourceDefinition {
         metadata: ObjectMeta {
             name: Some(format!("{}.{group}", names.plural)),
@@ -135,6 +136,7 @@ fn cluster_schema() -> Value {
          (has(oldSelf.peerPort) ? oldSelf.peerPort : 2380)",
         "the peer port is part of the members' addresses and cannot be changed",
     );
+
     let immutability_rules = take_immutability_rules(&mut spec);
     if let Some(settings) = spec.pointer_mut("/properties/options/properties/settings") {
         add_validation_rule(
@@ -146,11 +148,13 @@ fn cluster_schema() -> Value {
         // Kubernetes limits the estimated cost of a rule, which depends on bounds like this one.
         settings["additionalProperties"]["maxLength"] = json!(1024);
     }
+
     let mut status = to_structural(schemars::schema_for!(ClusterStatus).to_value());
     // `helm --wait` and other tools that follow `kstatus` take an object without a generation and
     // without conditions for ready. This default prevents that until the operator has seen the
     // object.
     status["default"] = json!({"observedGeneration": -1});
+
     let mut rules = vec![json!({
         "rule": "self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 55",
         "message": "the name must be a DNS label of at most 55 characters"
@@ -162,6 +166,7 @@ fn cluster_schema() -> Value {
         "message": "the name must begin with a letter, as the names of its Services must"
     }));
     rules.extend(immutability_rules);
+
     json!({
         "type": "object",
         "description": "An etcd cluster that Quorate bootstraps, upgrades, and repairs while it has a quorum.",
@@ -204,11 +209,12 @@ fn take_immutability_rules(spec: &mut Value) -> Vec<Value> {
     let (immutability_rules, others): (Vec<_>, Vec<_>) =
         rules.drain(..).partition(|rule| text(rule).contains("oldSelf"));
     *rules = others;
+
     let for_whole_object = |mut rule: Value| {
         let inner = text(&rule).replace("self.", "self.spec.").replace("oldSelf.", "oldSelf.spec.");
         let path = rule["fieldPath"].as_str().unwrap_or_default().to_owned();
         let fits = fits_volumes_rule(&path)
-            .map(|it| format!(" || ({it}) || ({REPLACES_MEMBERS_RULE})"))
+            .map(|condition| format!(" || ({condition}) || ({REPLACES_MEMBERS_RULE})"))
             .unwrap_or_default();
         rule["rule"] = json!(format!(
             "!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || \
@@ -234,6 +240,7 @@ fn fits_volumes_rule(path: &str) -> Option<String> {
     };
     let equals =
         |name, default| format!("has({VOLUME}) && {} == {VOLUME}.{name}", field(name, default));
+
     Some(match path {
         ".storage" => {
             format!("has({VOLUME}) && !(has(self.spec.storage) && has(self.spec.storage.emptyDir))")
@@ -255,6 +262,7 @@ fn add_validation_rule(schema: &mut Value, path: &str, rule: &str, message: &str
     if rules.is_null() {
         *rules = json!([]);
     }
+
     if let Some(rules) = rules.as_array_mut() {
         let mut added = json!({"rule": rule, "message": message});
         if !path.is_empty() {
@@ -295,7 +303,8 @@ fn to_structural(schema: Value) -> Value {
             // An enum of strings, each of which has its own description.
             "oneOf" => {
                 let constants = value.as_array().cloned().unwrap_or_default();
-                let values: Vec<_> = constants.iter().filter_map(|it| it.get("const")).collect();
+                let values: Vec<_> =
+                    constants.iter().filter_map(|constant| constant.get("const")).collect();
                 structural.insert("type".to_owned(), json!("string"));
                 structural.insert("enum".to_owned(), json!(values));
             }
@@ -304,9 +313,9 @@ fn to_structural(schema: Value) -> Value {
                 for variant in variants.into_iter().filter(|one| *one != json!({"type": "null"})) {
                     if let Value::Object(inner) = to_structural(variant) {
                         // The description of the field takes precedence over that of its type.
-                        inner.into_iter().for_each(|(key, value)| {
+                        for (key, value) in inner {
                             structural.entry(key).or_insert(value);
-                        });
+                        }
                     }
                 }
             }
@@ -323,6 +332,7 @@ fn to_structural(schema: Value) -> Value {
             }
         }
     }
+
     if let Some(text) = structural.get("description").and_then(Value::as_str) {
         // Doc comments have line breaks for readers of the source.
         let text = text.replace('\n', " ");

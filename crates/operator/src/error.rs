@@ -53,10 +53,11 @@ impl TurnError for PodsError {
 
     /// Nothing can be made or repaired in a namespace that is being deleted.
     fn is_fatal(&self) -> bool {
-        let details = self.api_status().and_then(|it| it.details.as_ref());
+        let details = self.api_status().and_then(|status| status.details.as_ref());
         matches!(self, PodsError::Spec(_))
-            || details
-                .is_some_and(|it| it.causes.iter().any(|it| it.reason == "NamespaceTerminating"))
+            || details.is_some_and(|details| {
+                details.causes.iter().any(|cause| cause.reason == "NamespaceTerminating")
+            })
     }
 }
 
@@ -71,7 +72,7 @@ impl PodsError {
     /// Whether the API server has not judged the call, because it was overloaded, too slow or out of reach.
     pub(crate) fn is_unanswered(&self) -> bool {
         matches!(self, PodsError::Api { .. })
-            && self.status_code().is_none_or(|it| matches!(it, 429 | 502..=504))
+            && self.status_code().is_none_or(|code| matches!(code, 429 | 502..=504))
     }
 
     pub(crate) fn api_status(&self) -> Option<&kube::core::Status> {
@@ -81,20 +82,22 @@ impl PodsError {
     }
 
     pub(crate) fn status_code(&self) -> Option<u16> {
-        self.api_status().map(|it| it.code)
+        self.api_status().map(|status| status.code)
     }
 
     /// A response with code 409 and another reason, such as a conflict about a quota, says nothing
     /// about the object.
     pub(crate) fn is_already_exists(&self) -> bool {
-        self.api_status().is_some_and(|it| it.reason == "AlreadyExists")
+        self.api_status().is_some_and(|status| status.reason == "AlreadyExists")
     }
 
     /// Whether the object of a patch was deleted. If another one has its name, the uid is refused.
     pub(crate) fn is_gone(&self) -> bool {
-        let details = self.api_status().and_then(|it| it.details.as_ref());
+        let details = self.api_status().and_then(|status| status.details.as_ref());
         self.status_code() == Some(404)
-            || details.is_some_and(|it| it.causes.iter().any(|it| it.field == "metadata.uid"))
+            || details.is_some_and(|details| {
+                details.causes.iter().any(|cause| cause.field == "metadata.uid")
+            })
     }
 
     /// What keeps a cluster from getting its certificates until a person acts, and what to do.
@@ -109,9 +112,12 @@ impl PodsError {
     /// The error and its cause, for people.
     pub(crate) fn with_cause(&self) -> String {
         // kube's own text of an answer has a dump of all its fields.
-        let message = self.api_status().map(|it| it.message.clone()).filter(|it| !it.is_empty());
+        let message = self
+            .api_status()
+            .map(|status| status.message.clone())
+            .filter(|message| !message.is_empty());
         let cause = message.or_else(|| std::error::Error::source(self).map(ToString::to_string));
-        cause.map_or_else(|| self.to_string(), |it| format!("{self}: {it}"))
+        cause.map_or_else(|| self.to_string(), |cause| format!("{self}: {cause}"))
     }
 
     pub(crate) fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> PodsError {

@@ -164,7 +164,10 @@ impl ObjectNames {
         let host = self.host_name(pod);
         WantedNode {
             peer_url: format!("http://{host}:{}", peer_port(spec)),
-            client_urls: client_ports(spec).iter().map(|p| format!("http://{host}:{p}")).collect(),
+            client_urls: client_ports(spec)
+                .iter()
+                .map(|port| format!("http://{host}:{port}"))
+                .collect(),
         }
     }
 }

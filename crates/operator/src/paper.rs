@@ -77,6 +77,7 @@ impl Paper {
             "spec": {"replicas": size, "tls": plain_text}, "status": {"founding": founding},
         });
         let cluster = Cluster::new(from_value(object).unwrap(), "image", "cluster.local");
+
         let list = MemberList { cluster: CLUSTER, members: Vec::new(), leader: Some(MemberId(1)) };
         let wanted = Wanted {
             name: "c".to_owned(),
@@ -120,25 +121,34 @@ impl Paper {
             traffic: BTreeMap::new(),
             members: seen.members.clone(),
         };
+
         let memory = Memory::for_tests(NOW);
         let mut paper = Paper { wanted, seen, cluster, memory, raw };
-        (1..=size).for_each(|id| paper.add_voter(id));
+        for id in 1..=size {
+            paper.add_voter(id);
+        }
         paper.memory.times.availability.record(true, NOW);
         paper.report();
         paper
     }
 
     fn add_voter(&mut self, id: u64) {
-        let (name, member, role) = (node(id), MemberId(id), Role::Voter);
-        let (pod, claim) = (format!("{name}-pod"), format!("{name}-data"));
+        let name = node(id);
+        let member = MemberId(id);
+        let role = Role::Voter;
+        let pod = format!("{name}-pod");
+        let claim = format!("{name}-data");
+
         let peer_url = format!("http://{name}:2380");
         let client_urls = vec![format!("http://{name}:2379")];
         let at = WantedNode { peer_url: peer_url.clone(), client_urls: client_urls.clone() };
         self.wanted.nodes.insert(name.clone(), at);
         if let ReadResult::Known(list) = &mut self.seen.members {
-            let (name, peer_urls) = (name.to_string(), vec![peer_url.clone()]);
+            let name = name.to_string();
+            let peer_urls = vec![peer_url.clone()];
             list.members.push(Member { id: member, name, peer_urls, client_urls, role });
         }
+
         let owner = DataOwner { cluster: CLUSTER, member, founding: Some(FoundingId(0xf1)) };
         let observed = ObservedNode {
             process: Process::Running { supervised: true },
@@ -164,17 +174,24 @@ impl Paper {
             awaits_machine: false,
             unreachable_since: None,
         };
+
         self.seen.nodes.insert(name.clone(), observed);
         self.seen.first_seen.insert(member, ago(DAY_SECONDS));
         let store =
             ObservedStore { bytes_in_use: 3 << 20, file_bytes: 3 << 20, ..Default::default() };
         self.seen.stores.insert(name.clone(), store);
+
         let object = json!({"metadata": {"name": pod}});
         self.raw.pods.insert(pod.clone(), from_value(object).unwrap());
         let object = json!({"metadata": {"name": claim}});
         self.raw.claims.insert(claim.clone(), from_value(object).unwrap());
-        let (volume, member) = (Some(claim), Some(member));
-        let place = NodePlace { pod, volume, member, started: true, ..NodePlace::default() };
+        let place = NodePlace {
+            pod,
+            volume: Some(claim),
+            member: Some(member),
+            started: true,
+            ..NodePlace::default()
+        };
         self.status().places.insert(name, place);
         self.run_on(id, &format!("m{id}"));
     }
@@ -232,8 +249,10 @@ impl Paper {
     fn stop_answering(&mut self, id: u64, process: Process) {
         self.seen.stores.remove(&node(id));
         let node = self.node(id);
-        (node.process, node.process_since) = (process, NOW);
-        (node.health, node.unhealthy_since) = (Health::NotAsked, Some(NOW));
+        node.process = process;
+        node.process_since = NOW;
+        node.health = Health::NotAsked;
+        node.unhealthy_since = Some(NOW);
     }
 
     /// The pod of a member is gone.
@@ -262,7 +281,8 @@ impl Paper {
 
     /// The status has called the node unhealthy for this long.
     pub fn set_down_for(&mut self, id: u64, seconds: u64) {
-        let member = self.status().members.iter_mut().find(|it| it.name == node(id)).unwrap();
+        let member =
+            self.status().members.iter_mut().find(|member| member.name == node(id)).unwrap();
         member.down_since = Some(to_kubernetes_time(ago(seconds)));
     }
 
@@ -330,7 +350,7 @@ impl Paper {
     pub fn member_pods(&self) -> Vec<MemberPod> {
         let pods = self.raw.pods.iter().map(|(name, pod)| MemberPod {
             name: Some(name.clone()),
-            machine: pod.spec.as_ref().and_then(|it| it.node_name.clone()),
+            machine: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
             is_ready: pod.status.is_none(),
         });
         pods.collect()
@@ -339,10 +359,14 @@ impl Paper {
     /// Has the operator plan a step and write the status. Returns its report and its Events.
     pub fn report(&mut self) -> (Report, Vec<ProblemEvent>) {
         let Paper { wanted, seen, cluster, memory, raw } = self;
-        (raw.now, raw.steady_now, raw.members) = (seen.now, seen.now, seen.members.clone());
+        raw.now = seen.now;
+        raw.steady_now = seen.now;
+        raw.members = seen.members.clone();
+
         let step = next_step(wanted, seen);
         let report = Report::new(wanted, seen, step.clone(), &facts(cluster, memory, raw));
         let status = build_status(cluster, memory, TurnPlan { wanted, seen, step: &step, raw });
+
         // The API server returns the status as JSON.
         cluster.object.status = Some(from_value(json!(status)).unwrap());
         assert_eq!(*cluster.status(), status, "it would be written again and again");

@@ -74,9 +74,9 @@ impl UpgradeGate {
         let standing = self.standing(object);
         // A cluster that is rescued with an image of its own forgets the failure, but the image is no better.
         let is_excused = standing == Standing::Passed || self.is_waived(object);
-        self.change(object, |it| {
-            if it.standing != Standing::Failed || is_excused {
-                it.standing = standing;
+        self.change(object, |entry| {
+            if entry.standing != Standing::Failed || is_excused {
+                entry.standing = standing;
             }
         });
     }
@@ -87,7 +87,7 @@ impl UpgradeGate {
     }
 
     pub(crate) fn has_slot(&self, object: &ClusterObject, now: Timestamp) -> bool {
-        self.clusters.lock().get(&object.key()).is_some_and(|it| it.has_slot(now))
+        self.clusters.lock().get(&object.key()).is_some_and(|entry| entry.has_slot(now))
     }
 
     /// Takes or returns a cluster's slot. Returns whether it has just got one.
@@ -106,14 +106,17 @@ impl UpgradeGate {
     }
 
     fn ask(&self, object: &ClusterObject, now: Timestamp) -> bool {
-        let (key, mut clusters) = (object.key(), self.clusters.lock());
-        let others: Vec<_> = clusters.iter().filter(|it| *it.0 != key).map(|it| *it.1).collect();
+        let key = object.key();
+        let mut clusters = self.clusters.lock();
+        let others: Vec<_> =
+            clusters.iter().filter(|(name, _)| **name != key).map(|(_, entry)| *entry).collect();
         let Some(own) = clusters.get_mut(&key) else { return false };
         // One whose time has run out lets the others ask first.
-        if own.slot_until.is_some_and(|it| now > it && now.since(it) < PRECEDENCE_MS) {
+        if own.slot_until.is_some_and(|until| now > until && now.since(until) < PRECEDENCE_MS) {
             return false;
         }
-        let is_any = |standing| others.iter().any(|it| it.standing == standing);
+
+        let is_any = |standing| others.iter().any(|other| other.standing == standing);
         let has_waited = now.since(*own.asked_at.get_or_insert(now)) >= PRECEDENCE_MS;
         let limit = if is_any(Standing::Failed) {
             0
@@ -123,7 +126,8 @@ impl UpgradeGate {
             let yields = own.standing == Standing::Other && is_any(Standing::CanSpareMember);
             usize::from(!yields || has_waited)
         };
-        let is_free = others.iter().filter(|it| it.has_slot(now)).count() < limit;
+
+        let is_free = others.iter().filter(|other| other.has_slot(now)).count() < limit;
         own.slot_until = is_free.then(|| end_of_slot(object, now));
         is_free
     }
@@ -137,7 +141,7 @@ impl UpgradeGate {
         now: Timestamp,
     ) {
         if self.has_slot(object, now)
-            && !self.is_in(record.as_ref().and_then(|it| it.proven.as_ref()))
+            && !self.is_in(record.as_ref().and_then(|record| record.proven.as_ref()))
         {
             record.get_or_insert_default().admitted = Some(self.image.clone());
         }
@@ -145,9 +149,12 @@ impl UpgradeGate {
 
     /// Another cluster in which the image has failed.
     pub(crate) fn failure_elsewhere(&self, object: &ClusterObject) -> Option<FailedUpgrade> {
-        let (own, clusters) = (object.key(), self.clusters.lock());
-        let (key, _) =
-            clusters.iter().find(|it| *it.0 != own && it.1.standing == Standing::Failed)?;
+        let own = object.key();
+        let clusters = self.clusters.lock();
+        let (key, _) = clusters
+            .iter()
+            .find(|(key, entry)| **key != own && entry.standing == Standing::Failed)?;
+
         let (namespace, name) = key.split_once('/')?;
         Some(FailedUpgrade {
             namespace: namespace.into(),
@@ -162,7 +169,7 @@ impl UpgradeGate {
 
     /// The program of an upstream etcd has the operator's image after a space.
     fn is_in(&self, setup: Option<&Setup>) -> bool {
-        setup.iter().flat_map(|it| &it.programs).any(|it| self.is_program(it))
+        setup.iter().flat_map(|setup| &setup.programs).any(|program| self.is_program(program))
     }
 
     fn is_waived(&self, object: &ClusterObject) -> bool {
@@ -174,26 +181,35 @@ impl UpgradeGate {
     }
 
     fn standing(&self, object: &ClusterObject) -> Standing {
-        let (spec, none) = (&object.spec, RolloutRecord::default());
+        let spec = &object.spec;
         let uses_image = spec.engine() == Engine::Etcd || spec.image.is_none();
-        let Some(status) = object.status.as_ref().filter(|_| uses_image) else {
+        if !uses_image {
             return Standing::Other;
-        };
+        }
+        let Some(status) = &object.status else { return Standing::Other };
+
+        let none = RolloutRecord::default();
         let record = status.rollout.as_ref().unwrap_or(&none);
         if self.is_in(record.proven.as_ref()) {
             // A cluster that was founded with the image has not shown that it reads older data.
-            let is_upgraded = record.former_programs.iter().any(|it| !self.is_program(it));
+            let is_upgraded =
+                record.former_programs.iter().any(|program| !self.is_program(program));
             return if is_upgraded { Standing::Passed } else { Standing::Other };
         }
+
         if record.admitted.as_ref() == Some(&self.image) {
-            let has_failed = self.is_in(record.failed.as_ref().map(|it| &it.setup))
-                || status.problems.iter().any(|it| it.kind() == Some(ProblemKind::ChangeFailed));
+            let has_failed = self.is_in(record.failed.as_ref().map(|failure| &failure.setup))
+                || status
+                    .problems
+                    .iter()
+                    .any(|problem| problem.kind() == Some(ProblemKind::ChangeFailed));
             return match (has_failed, self.is_waived(object)) {
                 (true, false) => Standing::Failed,
                 (true, true) => Standing::Other,
                 (false, _) => Standing::Trying,
             };
         }
+
         let is_rolled = !spec.is_paused() && spec.update_strategy() != UpdateStrategy::OnDelete;
         let has_spare =
             status.voting_members >= 3 && status.ready_replicas == status.voting_members;
@@ -203,7 +219,7 @@ impl UpgradeGate {
 
 impl Entry {
     fn has_slot(&self, now: Timestamp) -> bool {
-        self.slot_until.is_some_and(|it| now <= it)
+        self.slot_until.is_some_and(|until| now <= until)
     }
 }
 
@@ -231,8 +247,8 @@ mod tests {
 
     fn gate_with(clusters: &[&ClusterObject]) -> Arc<UpgradeGate> {
         let gate = UpgradeGate::new("new", 2);
-        for it in clusters {
-            gate.add(it, START);
+        for object in clusters {
+            gate.add(object, START);
         }
         gate
     }
@@ -240,21 +256,24 @@ mod tests {
     #[test]
     fn one_cluster_with_a_spare_member_goes_first_and_the_others_follow_up_to_the_limit() {
         let old = json!({"proven": setup("old")});
-        let [single, first, second, third] =
-            [("a", 1), ("b", 3), ("c", 3), ("d", 3)].map(|it| cluster(it.0, it.1, &old));
+        let [single, first, second, third] = [("a", 1), ("b", 3), ("c", 3), ("d", 3)]
+            .map(|(name, voters)| cluster(name, voters, &old));
         let founded_with_it = cluster("e", 3, &json!({"proven": setup("new")}));
         let gate = gate_with(&[&single, &first, &second, &third, &founded_with_it]);
-        assert_eq!([&single, &first, &second].map(|it| gate.ask(it, START)), [false, true, false]);
+        assert_eq!(
+            [&single, &first, &second].map(|object| gate.ask(object, START)),
+            [false, true, false]
+        );
 
         gate.refresh(
             &cluster("b", 3, &json!({"proven": setup("new"), "formerPrograms": ["old"]})),
             START,
         );
-        assert_eq!([&single, &second].map(|it| gate.ask(it, START)), [true, false]);
+        assert_eq!([&single, &second].map(|object| gate.ask(object, START)), [true, false]);
 
         let gate = gate_with(&[&single, &first]);
         assert_eq!(
-            [0, 14_999, 15_000].map(|it| gate.ask(&single, Timestamp(it))),
+            [0, 14_999, 15_000].map(|ms| gate.ask(&single, Timestamp(ms))),
             [false, false, true]
         );
     }
@@ -271,6 +290,7 @@ mod tests {
             gate.failure_elsewhere(&failed).is_none() && gate.ask(&failed, START),
             "it may try again"
         );
+
         gate.refresh(&cluster("a", 3, &json!({"proven": setup("own")})), START);
         assert!(
             gate.failure_elsewhere(&other).is_some(),
@@ -287,10 +307,15 @@ mod tests {
 
     #[test]
     fn a_cluster_keeps_its_slot_when_the_operator_restarts_but_not_for_ever() {
-        let (trying, other) =
-            (cluster("a", 3, &json!({"admitted": "new"})), cluster("b", 3, &json!({})));
-        let (gate, end) = (gate_with(&[&trying, &other]), end_of_slot(&trying, START));
+        let trying = cluster("a", 3, &json!({"admitted": "new"}));
+        let other = cluster("b", 3, &json!({}));
+        let gate = gate_with(&[&trying, &other]);
+        let end = end_of_slot(&trying, START);
+
         assert!(gate.has_slot(&trying, end) && !gate.ask(&other, end));
-        assert_eq!([&trying, &other].map(|it| gate.ask(it, Timestamp(end.0 + 1))), [false, true]);
+        assert_eq!(
+            [&trying, &other].map(|object| gate.ask(object, Timestamp(end.0 + 1))),
+            [false, true]
+        );
     }
 }

@@ -39,6 +39,7 @@ impl KubeOptions {
             None if self.kubeconfig.is_some() => return Err(ClusterClientError::NoContext),
             None => Config::incluster().map_err(|_| ClusterClientError::NoContext)?,
         };
+
         if let Some(namespace) = &self.namespace {
             config.default_namespace.clone_from(namespace);
         }
@@ -52,8 +53,9 @@ impl KubeOptions {
             config.auth_info.impersonate_groups = Some(self.groups.clone());
         }
         if let limit @ Some(_) = self.request_timeout {
-            (config.connect_timeout, config.read_timeout, config.write_timeout) =
-                (limit, limit, limit);
+            config.connect_timeout = limit;
+            config.read_timeout = limit;
+            config.write_timeout = limit;
             // Otherwise the time for which a connection was idle would count.
             config.reset_reader_on_write = true;
         }
@@ -62,15 +64,17 @@ impl KubeOptions {
 
     /// As in kubectl, a missing file counts as empty unless the flag names it.
     fn read_kubeconfig(&self) -> Result<Kubeconfig, ClusterClientError> {
-        let mut paths: Vec<_> = match std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty()) {
+        let mut paths: Vec<_> = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty())
+        {
             Some(list) => std::env::split_paths(&list).collect(),
-            None => std::env::home_dir().iter().map(|it| it.join(".kube/config")).collect(),
+            None => std::env::home_dir().iter().map(|home| home.join(".kube/config")).collect(),
         };
-        paths.retain(|it| it.try_exists().unwrap_or(true));
-        let paths = self.kubeconfig.clone().map_or(paths, |it| vec![it]);
+        paths.retain(|path| path.try_exists().unwrap_or(true));
+        let paths = self.kubeconfig.clone().map_or(paths, |path| vec![path]);
+
         paths.into_iter().try_fold(Kubeconfig::default(), |merged, path| {
-            let read =
-                Kubeconfig::read_from(&path).and_then(|it| merged.merge(without_empty_values(it)));
+            let read = Kubeconfig::read_from(&path)
+                .and_then(|next| merged.merge(without_empty_values(next)));
             read.map_err(|source| ClusterClientError::Kubeconfig { path, source: Box::new(source) })
         })
     }
@@ -79,55 +83,60 @@ impl KubeOptions {
 /// kubectl writes what is not set as an empty text, which kube would take for a value. An empty
 /// `current-context` would then hide that of the next file.
 fn without_empty_values(mut kubeconfig: Kubeconfig) -> Kubeconfig {
-    let contexts = kubeconfig.contexts.iter_mut().filter_map(|it| it.context.as_mut());
-    let clusters = kubeconfig.clusters.iter_mut().filter_map(|it| it.cluster.as_mut());
-    let of_clusters = clusters.flat_map(|it| {
-        [&mut it.tls_server_name, &mut it.certificate_authority_data, &mut it.proxy_url]
+    let contexts = kubeconfig.contexts.iter_mut().filter_map(|named| named.context.as_mut());
+    let clusters = kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut());
+    let of_clusters = clusters.flat_map(|cluster| {
+        [
+            &mut cluster.tls_server_name,
+            &mut cluster.certificate_authority_data,
+            &mut cluster.proxy_url,
+        ]
     });
-    for value in contexts
-        .map(|it| &mut it.namespace)
-        .chain(of_clusters)
-        .chain([&mut kubeconfig.current_context])
-    {
-        value.take_if(|it| it.is_empty());
+    let namespaces = contexts.map(|context| &mut context.namespace);
+
+    for value in namespaces.chain(of_clusters).chain([&mut kubeconfig.current_context]) {
+        value.take_if(|text| text.is_empty());
     }
     kubeconfig
 }
 
 async fn load_context(kubeconfig: Kubeconfig, name: &str) -> Result<Config, ClusterClientError> {
-    let context = kubeconfig.contexts.iter().find(|it| it.name == name);
-    let context = context.and_then(|it| it.context.as_ref());
+    let context = kubeconfig.contexts.iter().find(|named| named.name == name);
+    let context = context.and_then(|named| named.context.as_ref());
     let context = context.ok_or_else(|| ClusterClientError::UnknownContext(name.to_owned()))?;
     let has_namespace = context.namespace.is_some();
-    let cluster = kubeconfig.clusters.iter().find(|it| it.name == context.cluster);
-    let own_proxy = cluster.and_then(|it| it.cluster.as_ref()?.proxy_url.clone());
+    let cluster = kubeconfig.clusters.iter().find(|named| named.name == context.cluster);
+    let own_proxy = cluster.and_then(|named| named.cluster.as_ref()?.proxy_url.clone());
+
     let options =
         KubeConfigOptions { context: Some(name.to_owned()), ..KubeConfigOptions::default() };
     let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
-    let mut config = config.map_err(|it| ClusterClientError::NoKubernetes(Box::new(it)))?;
+    let mut config = config.map_err(|error| ClusterClientError::NoKubernetes(Box::new(error)))?;
     if config.cluster_url.scheme().is_none() {
         return Err(ClusterClientError::Unusable(
             "the kubeconfig's server is no URL; begin it with https://",
         ));
     }
+
     // In a pod, kubectl takes the pod's namespace for a context without one.
     if !has_namespace && let Ok(pod) = Config::incluster() {
-        let variable = std::env::var("POD_NAMESPACE").ok().filter(|it| !it.is_empty());
+        let variable =
+            std::env::var("POD_NAMESPACE").ok().filter(|namespace| !namespace.is_empty());
         config.default_namespace = variable.unwrap_or(pod.default_namespace);
     }
+
     // kube compares NO_PROXY with the proxy instead of the server, and applies it to `proxy-url` too.
     let proxy = choose_proxy(own_proxy, &config.cluster_url, |name| std::env::var(name).ok());
     // kube lets a SOCKS proxy resolve the names anyway, but sends it no password.
-    let proxy = proxy.map(|it| it.replacen("socks5h://", "socks5://", 1));
-    if proxy.as_ref().is_some_and(|it| it.starts_with("socks5://") && it.contains('@')) {
+    let proxy = proxy.map(|url| url.replacen("socks5h://", "socks5://", 1));
+    if proxy.as_ref().is_some_and(|url| url.starts_with("socks5://") && url.contains('@')) {
         return Err(ClusterClientError::Unusable(
             "the plugin cannot log in to a SOCKS proxy; use one without a password, or an HTTP proxy",
         ));
     }
+    let proxy_url = proxy.map(|url| url.parse::<Uri>()).transpose();
     config.proxy_url =
-        proxy.map(|it| it.parse()).transpose().map_err(|it: hyper::http::uri::InvalidUri| {
-            ClusterClientError::NoKubernetes(Box::new(it))
-        })?;
+        proxy_url.map_err(|error| ClusterClientError::NoKubernetes(Box::new(error)))?;
     Ok(config)
 }
 
@@ -138,26 +147,32 @@ fn choose_proxy(
     variable: impl Fn(&str) -> Option<String>,
 ) -> Option<String> {
     let read = |name: &str| {
-        [name, &name.to_lowercase()].into_iter().filter_map(&variable).find(|it| !it.is_empty())
+        [name, &name.to_lowercase()]
+            .into_iter()
+            .filter_map(&variable)
+            .find(|value| !value.is_empty())
     };
-    own.filter(|it| !it.is_empty()).or_else(|| {
-        let host = server.host()?.trim_matches(['[', ']']);
-        if host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback()) {
-            return None;
-        }
-        let is_plain = server.scheme_str() == Some("http");
-        let proxy = read(if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" })?;
-        let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
-        // Go reads `*.example.com` as `.example.com`, and `*` as every address too.
-        let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
-        if exceptions.split(',').any(|it| it.trim() == "*") {
-            return None;
-        }
-        let port = server.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-        let exceptions = format!("{exceptions},").replace(&format!(":{port},"), ",");
-        Matcher::builder().all(proxy.clone()).no(exceptions).build().intercept(server)?;
-        Some(proxy)
-    })
+    if let Some(own) = own.filter(|url| !url.is_empty()) {
+        return Some(own);
+    }
+    let host = server.host()?.trim_matches(['[', ']']);
+    if host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
+        return None;
+    }
+
+    let is_plain = server.scheme_str() == Some("http");
+    let proxy = read(if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" })?;
+    let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
+
+    // Go reads `*.example.com` as `.example.com`, and `*` as every address too.
+    let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
+    if exceptions.split(',').any(|exception| exception.trim() == "*") {
+        return None;
+    }
+    let port = server.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+    let exceptions = format!("{exceptions},").replace(&format!(":{port},"), ",");
+    Matcher::builder().all(proxy.clone()).no(exceptions).build().intercept(server)?;
+    Some(proxy)
 }
 
 #[cfg(test)]
@@ -177,6 +192,7 @@ mod tests {
                 .load()
                 .await
         };
+
         let (config, _) = load("server: 'https://a', proxy-url: 'socks5h://b:1'").await.unwrap();
         assert!(!config.default_namespace.is_empty() && config.tls_server_name.is_none());
         assert_eq!(config.proxy_url.unwrap().scheme_str(), Some("socks5"));
@@ -185,6 +201,7 @@ mod tests {
         {
             assert!(matches!(load(wrong).await, Err(ClusterClientError::Unusable(_))), "{wrong}");
         }
+
         let read = |text| without_empty_values(Kubeconfig::from_yaml(text).unwrap());
         let merged = read("current-context: ''").merge(read("current-context: b")).unwrap();
         assert_eq!(merged.current_context.as_deref(), Some("b"));
@@ -192,7 +209,8 @@ mod tests {
 
     #[test]
     fn the_proxy_is_the_one_that_kubectl_takes() {
-        let (own, shell) = (Some("socks5://own:1080"), Some("http://shell:3128"));
+        let own = Some("socks5://own:1080");
+        let shell = Some("http://shell:3128");
         for (proxy_url, server, exceptions, expected) in [
             (own, "https://127.0.0.1:6443", "*", own),
             (None, "https://api.example.com", "shell", shell),

@@ -49,9 +49,9 @@ impl ClusterClient {
     pub async fn new(options: &KubeOptions) -> Result<Self, ClusterClientError> {
         let (config, context) = options.load().await?;
         let namespace = config.default_namespace.clone();
-        let kube = Client::try_from(config).map_err(|it| {
-            find_helper_failure(&it)
-                .unwrap_or_else(|| ClusterClientError::NoKubernetes(Box::new(it)))
+        let kube = Client::try_from(config).map_err(|error| {
+            find_helper_failure(&error)
+                .unwrap_or_else(|| ClusterClientError::NoKubernetes(Box::new(error)))
         })?;
         Ok(ClusterClient { kube, namespace, context })
     }
@@ -106,11 +106,8 @@ impl ClusterClient {
     pub async fn list_namespaces(&self) -> Result<Vec<String>, ClusterClientError> {
         let listed =
             Api::<Namespace>::all(self.kube.clone()).list_metadata(&ListParams::default()).await;
-        Ok(listed
-            .map_err(api_error("list the namespaces"))?
-            .into_iter()
-            .filter_map(|it| it.metadata.name)
-            .collect())
+        let namespaces = listed.map_err(api_error("list the namespaces"))?;
+        Ok(namespaces.into_iter().filter_map(|namespace| namespace.metadata.name).collect())
     }
 
     /// The Events of a cluster, each with its time, its text and whether it is a warning.
@@ -126,46 +123,53 @@ impl ClusterClient {
         let params = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
         let listed =
             Api::<Event>::namespaced(self.kube.clone(), &self.namespace).list(&params).await;
-        let describe = |it: Event| {
-            let time = it.series.and_then(|it| it.last_observed_time).or(it.event_time)?;
-            let is_warning = it.type_.as_deref() == Some("Warning");
-            Some((Timestamp(time.0.as_millisecond().try_into().ok()?), it.message?, is_warning))
+
+        let describe = |event: Event| {
+            let time =
+                event.series.and_then(|series| series.last_observed_time).or(event.event_time)?;
+            let is_warning = event.type_.as_deref() == Some("Warning");
+            Some((Timestamp(time.0.as_millisecond().try_into().ok()?), event.message?, is_warning))
         };
         Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
     }
 
     /// Why the operator cannot write the status of this version of a resource; `None` unless an Event says so.
     pub async fn status_failure(&self, cluster: &ClusterObject) -> Option<String> {
-        let (uid, version) =
-            (cluster.metadata.uid.as_ref()?, cluster.metadata.resource_version.as_ref()?);
+        let uid = cluster.metadata.uid.as_ref()?;
+        let version = cluster.metadata.resource_version.as_ref()?;
         let params = ListParams::default()
             .fields(&format!("involvedObject.uid={uid},involvedObject.resourceVersion={version}"));
         let listed = Api::<Event>::namespaced(self.kube.clone(), &self.namespace)
             .list(&params)
             .await
             .ok()?;
+
         let failed = Some(ProblemKind::StatusNotWritten.reason());
         let about_status = listed
             .into_iter()
-            .filter(|it| [failed, Some(STATUS_WRITTEN)].contains(&it.reason.as_deref()));
-        let last = about_status.max_by_key(|it| it.event_time.as_ref().map(|it| it.0))?;
-        last.message.filter(|_| last.reason.as_deref() == failed)
+            .filter(|event| [failed, Some(STATUS_WRITTEN)].contains(&event.reason.as_deref()));
+        let last = about_status.max_by_key(|event| event.event_time.as_ref().map(|time| time.0))?;
+        if last.reason.as_deref() == failed { last.message } else { None }
     }
 
     /// The pods of a cluster's members; `None` if they cannot be read.
     pub async fn member_pods(&self, status: &ClusterStatus) -> Option<Vec<MemberPod>> {
         // An empty selector, that of a cluster which no operator has seen, would select all pods.
-        let selector = Some(&status.selector).filter(|it| !it.is_empty())?;
+        if status.selector.is_empty() {
+            return None;
+        }
+
         let pods = Api::<Pod>::namespaced(self.kube.clone(), &self.namespace);
         let describe = |pod: Pod| {
-            let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+            let mut conditions = pod.status.iter().flat_map(|status| &status.conditions).flatten();
             MemberPod {
-                is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+                is_ready: conditions
+                    .any(|condition| condition.type_ == "Ready" && condition.status == "True"),
                 name: pod.metadata.name,
-                machine: pod.spec.and_then(|it| it.node_name),
+                machine: pod.spec.and_then(|spec| spec.node_name),
             }
         };
-        let listed = pods.list(&ListParams::default().labels(selector)).await.ok()?;
+        let listed = pods.list(&ListParams::default().labels(&status.selector)).await.ok()?;
         Some(listed.into_iter().map(describe).collect())
     }
 
@@ -173,7 +177,10 @@ impl ClusterClient {
     pub async fn is_operator_ready(&self) -> Option<bool> {
         let params = ListParams::default().labels(OPERATOR_SELECTOR).match_any();
         let listed = Api::<Deployment>::all(self.kube.clone()).list(&params).await.ok()?;
-        listed.into_iter().map(|it| it.status.and_then(|it| it.ready_replicas) > Some(0)).max()
+        listed
+            .into_iter()
+            .map(|deployment| deployment.status.and_then(|status| status.ready_replicas) > Some(0))
+            .max()
     }
 
     /// One cluster; `None` if there is none with that name.
@@ -237,7 +244,7 @@ impl ClusterClient {
         for name in names {
             let secret = secrets.get_opt(&secret_name(cluster, &name)).await;
             let secret = secret.map_err(api_error("read the cluster's Secrets"))?;
-            bundles.0.extend(secret.map(|it| (name, bundle_of(&it))));
+            bundles.0.extend(secret.map(|secret| (name, bundle_of(&secret))));
         }
         Ok(bundles)
     }
@@ -309,8 +316,8 @@ impl ClusterClient {
 fn api_error(action: &str) -> impl FnOnce(kube::Error) -> ClusterClientError {
     let action = action.to_owned();
     move |source| match source {
-        kube::Error::Api(it) => {
-            ClusterClientError::Refused { action, code: it.code, message: it.message }
+        kube::Error::Api(status) => {
+            ClusterClientError::Refused { action, code: status.code, message: status.message }
         }
         source => find_helper_failure(&source)
             .unwrap_or_else(|| ClusterClientError::Api { action, source: Box::new(source) }),
@@ -319,8 +326,9 @@ fn api_error(action: &str) -> impl FnOnce(kube::Error) -> ClusterClientError {
 
 /// kube's own text has the helper's variables and its output, in which there are often keys.
 fn find_helper_failure(error: &kube::Error) -> Option<ClusterClientError> {
-    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
-    let what = match causes.find_map(|it| it.downcast_ref())? {
+    let mut causes =
+        std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source());
+    let what = match causes.find_map(|cause| cause.downcast_ref())? {
         AuthError::AuthExecRun { out, .. } => {
             format!("has failed ({}): {}", out.status, String::from_utf8_lossy(&out.stderr).trim())
         }

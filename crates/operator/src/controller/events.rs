@@ -53,7 +53,7 @@ impl EventPublisher {
     pub(super) fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
         let uid = object.uid().unwrap_or_default();
         let is_unconfirmed = turn.outcome != Outcome::Done
-            && object.status.as_ref().is_some_and(|it| it.operation.is_some());
+            && object.status.as_ref().is_some_and(|status| status.operation.is_some());
         // An obstacle has the Event of its problem. The step after it is new, even if it was taken before.
         if matches!(turn.step, Step::Blocked { .. })
             || turn.step == Step::Done && (is_unconfirmed || !turn.report.is_ready())
@@ -61,6 +61,7 @@ impl EventPublisher {
             self.record_if_new(object, uid, String::new());
             return;
         }
+
         let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let note = match &turn.step {
             Step::Done => turn.why.to_owned(),
@@ -73,8 +74,10 @@ impl EventPublisher {
 
     /// Reports the problems that have begun, changed or ended, and the notice of the last turn.
     pub(super) fn report_problems(&self, executor: &mut PodExecutor) {
-        let (notice, events) = (executor.take_notice(), executor.take_problem_events());
+        let notice = executor.take_notice();
+        let events = executor.take_problem_events();
         let object = executor.object();
+
         if let Some(notice) = notice {
             self.report_warning(object, notice.reason, &notice.message);
         }
@@ -115,12 +118,13 @@ impl EventPublisher {
         step: Option<&Step>,
     ) {
         let cluster = object.key();
-        let member = step.map(member_ids).filter(|it| !it.is_empty()).map(|it| it.join(", "));
+        let member = step.map(member_ids).filter(|ids| !ids.is_empty()).map(|ids| ids.join(", "));
         let step = step.map(step_kind);
         match type_ {
             EventType::Normal => tracing::info!(cluster, step, member, reason, "{note}"),
             EventType::Warning => tracing::warn!(cluster, step, member, reason, "{note}"),
         }
+
         // Kubernetes counts events that differ only in the note as one, and shows the first note. The
         // action makes them differ.
         let mut action = note.clone();
@@ -128,11 +132,12 @@ impl EventPublisher {
         shorten(&mut note, MAX_NOTE_BYTES);
         let event =
             Event { type_, reason: reason.to_owned(), note: Some(note), action, secondary: None };
+
         let is_series = step.is_none()
             && type_ == EventType::Warning
             && reason != ProblemKind::StatusNotWritten.reason();
         // By the version, a reader tells whether a status has been written since.
-        let resource_version = object.resource_version().filter(|_| !is_series);
+        let resource_version = if is_series { None } else { object.resource_version() };
         let object = ObjectReference { resource_version, ..object.object_ref(&()) };
         if self.queue.try_send(QueuedEvent { event, object, is_series }).is_err() {
             tracing::debug!("an Event is dropped, because too many are waiting");
@@ -166,7 +171,7 @@ async fn send_events(
 /// The members that a step is about, so that the log can be filtered by member.
 fn member_ids(step: &Step) -> Vec<String> {
     let ids = match step {
-        Step::Start { nodes } => nodes.iter().map(|it| it.member).collect(),
+        Step::Start { nodes } => nodes.iter().map(|node| node.member).collect(),
         Step::Stop { member, .. } => member.iter().copied().collect(),
         Step::MoveLeader { from, .. } => vec![*from],
         Step::Upkeep(upkeep) => upkeep.paused_member().into_iter().collect(),
@@ -189,6 +194,7 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
     if turn.step != Step::Done && turn.outcome != Outcome::Done {
         return None;
     }
+
     Some(match &turn.step {
         Step::Found { .. } => (Normal, "Founding"),
         Step::Start { .. } => (Normal, "Starting"),
@@ -199,7 +205,7 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
         Step::Promote { .. } => (Normal, "Promoting"),
         Step::UpdatePeerUrls { .. } => (Normal, "MovingMember"),
         Step::ForgetNode { .. } => (Normal, "ForgettingNode"),
-        Step::Upkeep(upkeep @ Upkeep::Compact(it)) if it.passes_backups => {
+        Step::Upkeep(upkeep @ Upkeep::Compact(compaction)) if compaction.passes_backups => {
             (Warning, upkeep.operation())
         }
         Step::Upkeep(upkeep) => (Normal, upkeep.operation()),

@@ -22,8 +22,11 @@ pub(super) async fn update_finalizer(
     if has_finalizer(object) == is_needed {
         return Ok(false);
     }
+
     let mut finalizers = other_finalizers(object);
-    finalizers.extend(is_needed.then(|| FINALIZER.to_owned()));
+    if is_needed {
+        finalizers.push(FINALIZER.to_owned());
+    }
     set_finalizers(&context.kube, object, finalizers, "change the finalizers of the cluster")
         .await?;
     Ok(true)
@@ -38,20 +41,22 @@ pub(super) async fn finish_deletion(
     if !has_finalizer(object) {
         return Ok(());
     }
+
     if object.spec.deletion_policy() == DeletionPolicy::Delete {
         for claim in delete_volumes(&context.kube, object).await? {
             let why = format!("{claim} is kept: its data is not this cluster's");
             context.events.report_warning(object, "ForeignVolumes", &why);
         }
     }
+
     let action = "remove the finalizer of the cluster";
     set_finalizers(&context.kube, object, other_finalizers(object), action).await
 }
 
 fn has_finalizer(object: &ClusterObject) -> bool {
-    object.finalizers().iter().any(|it| it == FINALIZER)
+    object.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
 fn other_finalizers(object: &ClusterObject) -> Vec<String> {
-    object.finalizers().iter().filter(|it| *it != FINALIZER).cloned().collect()
+    object.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER).cloned().collect()
 }

@@ -94,12 +94,13 @@ pub(crate) async fn run(
         metrics,
         clusters: Mutex::default(),
     });
+
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let watched = namespaces.into_iter().map(|namespace| {
         let mut stopped = stopped.clone();
         let stopped = async move {
             // An error means that the sender is gone, which also ends the controller.
-            let _ = stopped.wait_for(|it| *it).await;
+            let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
         };
         run_controller(&clients.watch_client, namespace, Arc::clone(&context), stopped)
     });
@@ -109,6 +110,7 @@ pub(crate) async fn run(
         _ = &mut watched => return,
         () = until => {}
     }
+
     let _ = stop.send(true);
     watched.await;
     context.events.flush().await;
@@ -124,18 +126,21 @@ async fn run_controller(
 ) {
     let (store, writer) = reflector::store();
     let watched_namespace = namespace.cloned();
-    let woken = woken_clusters(context.watches.wakeups(), store.clone())
-        .filter(move |it| ready(watched_namespace.is_none() || it.namespace == watched_namespace));
+    let woken = woken_clusters(context.watches.wakeups(), store.clone()).filter(move |cluster| {
+        ready(watched_namespace.is_none() || cluster.namespace == watched_namespace)
+    });
+
     let clusters = context.watches.watch_clusters(kube, namespace).map(Ok);
     // These would take most of the store's memory.
-    let clusters = clusters.modify(|it| it.metadata.managed_fields = None);
+    let clusters = clusters.modify(|cluster| cluster.metadata.managed_fields = None);
     // No turn begins before all clusters are listed, so the first one to ask finds the others.
     let upgrades = Arc::clone(&context.upgrades);
-    let clusters = clusters.modify(move |it| {
-        if it.metadata.deletion_timestamp.is_none() {
-            upgrades.add(it, Clock.steady_now());
+    let clusters = clusters.modify(move |cluster| {
+        if cluster.metadata.deletion_timestamp.is_none() {
+            upgrades.add(cluster, Clock.steady_now());
         }
     });
+
     Controller::for_stream(clusters.reflect(writer).applied_objects(), store)
         .reconcile_on(woken)
         .graceful_shutdown_on(stopped)
@@ -164,7 +169,9 @@ fn woken_clusters(
     wakeups.flat_map(move |wakeup| {
         iter(match wakeup {
             Wakeup::Cluster(cluster) => vec![*cluster],
-            Wakeup::All => store.state().iter().map(|it| ObjectRef::from(&**it)).collect(),
+            Wakeup::All => {
+                store.state().iter().map(|cluster| ObjectRef::from(&**cluster)).collect()
+            }
         })
     })
 }
@@ -180,11 +187,13 @@ async fn reconcile(
     if object.metadata.deletion_timestamp.is_none() {
         return Ok(state.take_turn(&object, &context).await);
     }
+
     let failures = &mut state.deletion_failures;
     if failures.note(FINALIZER, finish_deletion(&object, &context).await).is_some() {
         context.forget(&key);
         return Ok(Action::await_change());
     }
+
     log_failures(&key, &failures.take_recent());
     // No turn is taken that would put this into the status.
     if let Some(failure) = failures.lasting(FINALIZER) {

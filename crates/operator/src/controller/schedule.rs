@@ -88,7 +88,8 @@ pub(super) fn requeue_after(end: TurnEnd<'_>, now: Timestamp) -> Duration {
             REQUEUE_WHILE_QUEUED
         }
         Step::Wait { .. } => {
-            let rest = end_of_delay(end.step).map(|it| it.since(now)).filter(|it| *it > 0);
+            let rest =
+                end_of_delay(end.step).map(|until| until.since(now)).filter(|rest| *rest > 0);
             rest.map_or(REQUEUE_WHILE_WAITING, Duration::from_millis).min(REQUEUE_WHILE_WAITING)
         }
         _ if is_carried_out => REQUEUE_AFTER_STEP,
@@ -134,8 +135,8 @@ impl LastRead {
         findings: Findings,
         at: Timestamp,
     ) -> LastRead {
-        let same = previous.filter(|it| it.findings == findings);
-        let quiet_since = same.map_or(at, |it| it.quiet_since);
+        let same = previous.filter(|read| read.findings == findings);
+        let quiet_since = same.map_or(at, |read| read.quiet_since);
         LastRead { at, quiet_since, findings, end_of_delay: end_of_delay(step) }
     }
 
@@ -162,8 +163,9 @@ impl LastRead {
             (WatchReport::Unchanged, Activity::Waiting) => MAX_READ_INTERVAL_MS,
             (WatchReport::Unchanged, Activity::Polling) => backoff.min(MAX_READ_INTERVAL_MS),
         };
+
         let is_delay_ending =
-            self.end_of_delay.is_some_and(|it| self.at < it && it.since(now) <= DELAY_LEAD_MS);
+            self.end_of_delay.is_some_and(|end| self.at < end && end.since(now) <= DELAY_LEAD_MS);
         now.since(self.at) >= interval || is_delay_ending
     }
 }
@@ -193,22 +195,27 @@ mod tests {
 
     /// The times of the fresh turns in an hour in which nothing changes.
     fn reads(step: &Step, activity: Activity, watches: WatchReport) -> Vec<u64> {
-        let (outcome, findings) = (&Outcome::Done, findings(activity));
+        let outcome = &Outcome::Done;
+        let findings = findings(activity);
         let end = TurnEnd { step, outcome, is_paused: false, sideline: None, is_watched: true };
-        let (mut last, mut now, mut reads) = (None::<LastRead>, Timestamp(0), Vec::new());
+
+        let mut last = None::<LastRead>;
+        let mut now = Timestamp(0);
+        let mut reads = Vec::new();
         while now.0 < 60 * MINUTE {
-            let recent = last.filter(|it| !it.is_outdated(watches, now));
-            last = recent.and_then(|it| it.after_check(step, outcome, findings)).or_else(|| {
-                reads.push(now.0);
-                Some(LastRead::new(last, step, findings, now))
-            });
+            let recent = last.filter(|read| !read.is_outdated(watches, now));
+            last =
+                recent.and_then(|read| read.after_check(step, outcome, findings)).or_else(|| {
+                    reads.push(now.0);
+                    Some(LastRead::new(last, step, findings, now))
+                });
             now.0 += u64::try_from(requeue_after(end, now).as_millis()).unwrap();
         }
         reads
     }
 
     fn intervals(reads: &[u64]) -> Vec<u64> {
-        reads.windows(2).map(|it| it[1] - it[0]).collect()
+        reads.windows(2).map(|pair| pair[1] - pair[0]).collect()
     }
 
     #[test]
@@ -244,15 +251,18 @@ mod tests {
 
     #[test]
     fn any_change_is_read_at_once_and_ends_the_backoff() {
-        let (step, same) = (wait_for("a Secret"), findings(Activity::Polling));
+        let step = wait_for("a Secret");
+        let same = findings(Activity::Polling);
         let other = Findings { digest: 2, ..same };
         let first = LastRead::new(None, &step, same, Timestamp(0));
         let last = LastRead::new(Some(first), &step, same, Timestamp(10 * MINUTE));
         let soon = Timestamp(10 * MINUTE + 500);
+
         assert!(!last.is_outdated(WatchReport::Unchanged, soon));
         assert!(last.is_outdated(WatchReport::Changed, soon));
         assert!(last.after_check(&step, &Outcome::Done, other).is_none());
         assert!(last.after_check(&step, &not_now("the status differs"), same).is_none());
+
         let next = LastRead::new(Some(last), &step, other, soon);
         assert!(next.is_outdated(WatchReport::Unchanged, Timestamp(soon.0 + 500)));
     }
@@ -260,9 +270,11 @@ mod tests {
     /// A backup job that falls silent is such a case, and changes neither the step nor a member.
     #[test]
     fn polling_begins_at_once_however_long_the_cluster_has_been_idle() {
-        let (idle, polling) = (findings(Activity::Idle), findings(Activity::Polling));
+        let idle = findings(Activity::Idle);
+        let polling = findings(Activity::Polling);
         let first = LastRead::new(None, &Step::Done, idle, Timestamp(0));
         let last = LastRead::new(Some(first), &Step::Done, idle, Timestamp(30 * MINUTE));
+
         assert!(last.after_check(&Step::Done, &Outcome::Done, polling).is_none());
         let next = LastRead::new(Some(last), &Step::Done, polling, Timestamp(31 * MINUTE));
         assert!(next.is_outdated(WatchReport::Unchanged, Timestamp(31 * MINUTE + 500)));

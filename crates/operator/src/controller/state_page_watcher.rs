@@ -19,7 +19,7 @@ impl StatePageWatcher {
     /// The watcher with which a turn begins; `None` if one of its pages has changed or could not be
     /// read. A page that hangs is noticed only when its long poll times out, after about 20 s.
     pub(super) fn if_unchanged(self) -> Option<StatePageWatcher> {
-        (!self.has_changed.load(Ordering::SeqCst)).then_some(self)
+        if self.has_changed.load(Ordering::SeqCst) { None } else { Some(self) }
     }
 
     pub(super) fn pages(&self) -> &StatePages {
@@ -36,9 +36,10 @@ impl StatePageWatcher {
         state_pages: StatePages,
         on_change: impl FnOnce() + Send + 'static,
     ) -> StatePageWatcher {
-        if let Some(present) = present.filter(|it| it.state_pages == state_pages) {
+        if let Some(present) = present.filter(|watcher| watcher.state_pages == state_pages) {
             return present;
         }
+
         let has_changed = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_changed);
         let change = wait_for_change(state_pages.clone());
@@ -65,10 +66,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_during_a_turn_makes_the_next_one_read_the_pages() {
-        let (pages, (sender, changed)) = (StatePages::that_change_at_once(), oneshot::channel());
+        let pages = StatePages::that_change_at_once();
+        let (sender, changed) = oneshot::channel();
         let tell = move || sender.send(()).unwrap();
         let watcher = StatePageWatcher::continue_or_start(None, pages.clone(), tell).if_unchanged();
         assert!(watcher.is_some(), "the turn reuses the pages");
+
         changed.await.unwrap();
         let watcher = StatePageWatcher::continue_or_start(watcher, pages, || ());
         assert!(watcher.if_unchanged().is_none());

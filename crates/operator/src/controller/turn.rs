@@ -57,14 +57,20 @@ impl ClusterState {
     /// Takes a turn, reports it, and says when the next one is due. `watched` is the resource as its
     /// watch has delivered it.
     pub(super) async fn take_turn(&mut self, watched: &ClusterObject, context: &Context) -> Action {
-        let (key, begun) = (watched.key(), Clock.monotonic());
+        let key = watched.key();
+        let begun = Clock.monotonic();
         let mut last_read = self.last_read.take();
         let watcher = self.state_page_watcher.take().and_then(StatePageWatcher::if_unchanged);
-        if self.executor.take_if(|it| it.object().metadata.uid != watched.metadata.uid).is_some() {
+        if self
+            .executor
+            .take_if(|executor| executor.object().metadata.uid != watched.metadata.uid)
+            .is_some()
+        {
             last_read = None;
         }
         let executor = self.executor.get_or_insert_with(|| {
-            let (upgrades, watches) = (Arc::clone(&context.upgrades), Arc::clone(&context.watches));
+            let upgrades = Arc::clone(&context.upgrades);
+            let watches = Arc::clone(&context.watches);
             PodExecutor::new(
                 context.kube.clone(),
                 watched.clone(),
@@ -74,12 +80,14 @@ impl ClusterState {
                 watches,
             )
         });
+
         if let Some(attempt) = executor.failures().begin(chores::FINALIZER) {
             let updated = update_finalizer(watched, context).await;
             if executor.failures().finish(attempt, updated) == Some(true) {
                 return Action::requeue(REQUEUE_AFTER_STEP);
             }
         }
+
         let version = watched.resource_version();
         let of_resource = if version == executor.object().resource_version() {
             WatchReport::Unchanged
@@ -90,9 +98,11 @@ impl ClusterState {
             WatchReport::Changed
         };
         self.watched_version = version;
-        let last_read = last_read.map(|it| (it, executor.watch_report(it.at).max(of_resource)));
+        let last_read =
+            last_read.map(|last| (last, executor.watch_report(last.at).max(of_resource)));
         let pages = watcher.as_ref().map(StatePageWatcher::pages);
         let result = Box::pin(check_or_read(executor, last_read, pages)).await;
+
         context.upgrades.refresh(executor.object(), Clock.steady_now());
         let has_failed = match &result {
             Ok(Ending::Taken(taken)) => !taken.turn.failures.is_empty(),
@@ -105,6 +115,7 @@ impl ClusterState {
                 return report_failed_observation(executor, watched, error, context).await;
             }
         };
+
         if executor.is_hibernated() || matches!(ending, Ending::Taken(_)) {
             context.events.report_problems(executor);
         }
@@ -120,15 +131,19 @@ impl ClusterState {
             }
             Ending::Awake => return Action::requeue(REQUEUE_AFTER_STEP),
         };
+
         let object = executor.object();
-        let state_pages = state_pages.filter(|_| last_read.is_some());
-        let node_count = object.status.as_ref().map_or(0, |it| it.places.len());
-        let is_watched = state_pages.as_ref().is_some_and(|it| it.cover_all_nodes(node_count));
-        let (watches, cluster) = (Arc::clone(&context.watches), ObjectRef::from(object));
+        let state_pages = if last_read.is_some() { state_pages } else { None };
+        let node_count = object.status.as_ref().map_or(0, |status| status.places.len());
+        let is_watched =
+            state_pages.as_ref().is_some_and(|pages| pages.cover_all_nodes(node_count));
+        let watches = Arc::clone(&context.watches);
+        let cluster = ObjectRef::from(object);
         let wake = move || watches.wake(Wakeup::Cluster(Box::new(cluster)));
         self.state_page_watcher =
-            state_pages.map(|it| StatePageWatcher::continue_or_start(watcher, it, wake));
+            state_pages.map(|pages| StatePageWatcher::continue_or_start(watcher, pages, wake));
         self.last_read = last_read;
+
         context.metrics.update_cluster(&key, &turn, &executor.facts_for_metrics());
         context.events.report_turn(object, &turn);
         log_failures(&key, &turn.failures);
@@ -153,6 +168,7 @@ async fn report_failed_observation(
         context.events.report_problems(executor);
         return Action::requeue(REQUEUE_AFTER_FATAL_ERROR);
     }
+
     executor.failures().note(Work::OBSERVATION, Err::<(), _>(error));
     if executor.failures().lasting(Work::OBSERVATION).is_some() {
         executor.report_failed_observation(watched).await;
@@ -177,11 +193,16 @@ async fn check_or_read(
         let turn = executor.take_turn(&input).await?;
         let findings = executor.findings(&input, &turn);
         if let Some(last) = last.after_check(&turn.step, &turn.outcome, findings) {
-            let (state_pages, last_read) = (input.into_state_pages(), Some(last));
+            let state_pages = input.into_state_pages();
+            let last_read = Some(last);
             return Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages, last_read })));
         }
     }
-    let previous = last_read.filter(|it| it.1 != WatchReport::Changed).map(|it| it.0);
+
+    let previous = match last_read {
+        Some((last, watches)) if watches != WatchReport::Changed => Some(last),
+        _ => None,
+    };
     Box::pin(take_fresh_turn(executor, previous)).await
 }
 
@@ -192,10 +213,12 @@ async fn take_fresh_turn(
     // A change that is reported from here on is for the next turn.
     let at = Clock.steady_now();
     let object = executor.refresh_object().await?;
-    let Some(object) = object.filter(|it| it.metadata.deletion_timestamp.is_none()) else {
+    let Some(object) = object.filter(|object| object.metadata.deletion_timestamp.is_none()) else {
         return Ok(Ending::AtRest);
     };
-    let (version, was_hibernated) = (object.resource_version(), executor.is_hibernated());
+
+    let version = object.resource_version();
+    let was_hibernated = executor.is_hibernated();
     let input = match Box::pin(executor.read_cluster()).await {
         Err(PodsError::Spec(error)) => {
             executor.report_refused_spec(&error).await?;
@@ -203,6 +226,7 @@ async fn take_fresh_turn(
         }
         other => other?,
     };
+
     let turn = executor.take_turn(&input).await?;
     let has_failed = turn.has_failed(Work::STEP) || turn.has_failed(Work::REPORT);
     if was_hibernated && !has_failed {
@@ -212,9 +236,11 @@ async fn take_fresh_turn(
         // The next turn stops the members.
         return Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages: None, last_read: None })));
     }
+
     // What a turn has recorded may be work for the housekeeping of the next one.
     let is_finished = turn.step == Step::Done || executor.object().resource_version() == version;
-    let last_read = (is_finished && !has_failed && allows_checks(&turn.step, &turn.outcome))
+    let may_check = is_finished && !has_failed && allows_checks(&turn.step, &turn.outcome);
+    let last_read = may_check
         .then(|| LastRead::new(previous, &turn.step, executor.findings(&input, &turn), at));
     let state_pages = input.into_state_pages();
     Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages, last_read })))
@@ -225,10 +251,12 @@ fn turn_end<'a>(turn: &'a Turn, object: &ClusterObject, is_watched: bool) -> Tur
         Some(Sideline::FillingQuota)
     } else if turn.report.services.is_moving_tls() {
         Some(Sideline::MovingTls)
-    } else if object.status.as_ref().is_some_and(|it| it.operation.is_some()) {
+    } else if object.status.as_ref().is_some_and(|status| status.operation.is_some()) {
         Some(Sideline::Operation)
+    } else if !lagging_nodes(&turn.seen).is_empty() {
+        Some(Sideline::LaggingMember)
     } else {
-        (!lagging_nodes(&turn.seen).is_empty()).then_some(Sideline::LaggingMember)
+        None
     };
     let is_paused = object.spec.is_paused();
     TurnEnd { step: &turn.step, outcome: &turn.outcome, is_paused, sideline, is_watched }

@@ -33,23 +33,23 @@ pub(crate) fn wanted_backup_pod(
     memory: &Memory,
     raw: &RawObservation,
 ) -> Result<Option<Pod>, PodsError> {
-    let (spec, status) = (&cluster.object.spec, cluster.status());
-    let is_founded = status.founding.as_ref().is_some_and(|it| it.cluster.is_some());
-    let Some(backup) = spec.backup.as_ref().filter(|_| is_founded && !memory.backup.is_suspended)
-    else {
+    let spec = &cluster.object.spec;
+    let status = cluster.status();
+    let Some(backup) = &spec.backup else { return Ok(None) };
+    let is_founded = status.founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
+    if !is_founded || memory.backup.is_suspended {
         return Ok(None);
-    };
-    let urls = status.places.values().filter(|it| it.started).map(|place| {
+    }
+
+    let urls = status.places.values().filter(|place| place.started).map(|place| {
         let pod = raw.pods.get(&place.pod);
-        let has_tls = pod.is_some_and(|it| it.annotations().contains_key(CLIENT_TLS_ANNOTATION));
-        let port = pod.and_then(client_port).or(client_ports(spec).first().map(|it| (*it).into()));
+        let has_tls = pod.is_some_and(|pod| pod.annotations().contains_key(CLIENT_TLS_ANNOTATION));
+        let port = pod.and_then(client_port).or(client_ports(spec).first().copied().map(i32::from));
         let host = cluster.names.host_name(&place.pod);
         with_scheme(&format!("{host}:{}", port.unwrap_or_default()), has_tls)
     });
+    let endpoints = urls.collect::<Vec<_>>().join(",");
+
     let uses_tls = cluster.tls_status.as_ref().is_some_and(TlsStatus::uses_tls);
-    Ok(Some(ObjectBuilder::of(cluster).backup_pod(
-        backup,
-        uses_tls,
-        &urls.collect::<Vec<_>>().join(","),
-    )?))
+    Ok(Some(ObjectBuilder::of(cluster).backup_pod(backup, uses_tls, &endpoints)?))
 }

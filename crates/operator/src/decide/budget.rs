@@ -27,14 +27,16 @@ pub(crate) fn budgeted_members(wanted: &Wanted, seen: &Observed) -> Option<usize
             Health::NotAsked | Health::Silent | Health::Stalled { .. } => false,
         })
     };
-    Some(list.members.iter().filter(|m| m.role == Role::Voter || makes_progress(m)).count())
+
+    let counts = |member: &&Member| member.role == Role::Voter || makes_progress(member);
+    Some(list.members.iter().filter(counts).count())
 }
 
 /// Whether a budget applies to a pod. A budget without a selector applies to none.
 pub(crate) fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    let selector = budget.spec.as_ref().and_then(|it| it.selector.clone());
-    let selector = selector.and_then(|it| Selector::try_from(it).ok());
-    selector.is_some_and(|it| it.matches(pod.labels()))
+    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.clone());
+    let selector = selector.and_then(|selector| Selector::try_from(selector).ok());
+    selector.is_some_and(|selector| selector.matches(pod.labels()))
 }
 
 /// Whether a pod should be labelled as a voter's; `None` while that is unknown. Until the
@@ -50,17 +52,21 @@ pub(crate) fn should_label_voter(
     raw: &RawObservation,
 ) -> Option<bool> {
     if let Some(list) = seen.members.known() {
-        return Some(list.members.iter().any(|m| Some(m.id) == member && m.role == Role::Voter));
+        let is_own_voter =
+            |listed: &Member| Some(listed.id) == member && listed.role == Role::Voter;
+        return Some(list.members.iter().any(is_own_voter));
     }
+
     let founding = cluster.status().founding.as_ref()?;
     if founding.cluster.is_some() || !founding.started.contains(node) {
         return None;
     }
+
     let created_at = pod.metadata.creation_timestamp.as_ref();
     let is_new = created_at.is_none_or(|at| {
         raw.now.since(interpret::to_timestamp(&at.0)) < FOUNDING_NODE_PROTECTION_MS
     });
-    let process = seen.nodes.get(node).map(|it| &it.process);
+    let process = seen.nodes.get(node).map(|observed| &observed.process);
     Some(is_new || matches!(process, Some(Process::Running { .. })))
 }
 
@@ -106,6 +112,7 @@ mod tests {
             awaits_machine: false,
             unreachable_since: None,
         };
+
         Observed {
             now: NOW,
             record: ClusterRecord::default(),
@@ -141,6 +148,7 @@ mod tests {
             caught_up,
             progress_at,
         };
+
         for (health, members) in [
             (answers(true, Timestamp(0)), 4),
             (answers(false, NOW), 4),
@@ -153,6 +161,7 @@ mod tests {
                 "{health:?}"
             );
         }
+
         let unknown = ReadResult::Unknown("no leader".to_owned());
         let seen = Observed { members: unknown, ..observed_with_learner(Health::Silent) };
         assert_eq!(budgeted_members(&wanted, &seen), None);

@@ -49,14 +49,15 @@ pub(crate) fn failure_before_step<'a>(
     TurnPlan { seen, step, .. }: TurnPlan<'_>,
 ) -> Option<&'a TurnFailure> {
     let is_serving_voter = |node| {
-        let health = seen.nodes.get(node).map(|it| it.health);
+        let health = seen.nodes.get(node).map(|observed| observed.health);
         matches!(health, Some(Health::Answers { role: Role::Voter, has_leader: true, .. }))
     };
     let interrupts = match step {
         Step::Stop { node, why: StopReason::Restart, .. } => is_serving_voter(node),
-        Step::Upkeep(it) => it.paused_member().is_some(),
+        Step::Upkeep(upkeep) => upkeep.paused_member().is_some(),
         _ => false,
     };
+
     let needed: &[Work] = match step {
         _ if interrupts => &BEFORE_INTERRUPTION,
         // New members find each other by the host names of their pods.
@@ -68,28 +69,32 @@ pub(crate) fn failure_before_step<'a>(
         }
         _ => &[RECORD],
     };
+
     // The budget keeps drains from taking the rest of a quorum. During an alarm, the interruption may be what
     // clients wait for.
-    let has_alarm = seen.stores.values().any(|it| it.alarms.contains(&Alarm::NoSpace));
-    let members = seen.members.known().into_iter().flat_map(|it| &it.members);
-    let voters = members.filter(|it| it.role == Role::Voter).count();
+    let has_alarm = seen.stores.values().any(|store| store.alarms.contains(&Alarm::NoSpace));
+    let members = seen.members.known().into_iter().flat_map(|list| &list.members);
+    let voters = members.filter(|member| member.role == Role::Voter).count();
     let outgrows_budget =
         matches!(step, Step::Promote { .. }) && voters >= 3 && quorum(voters + 1) > quorum(voters);
-    let budget = (interrupts && !has_alarm || outgrows_budget).then_some(&BUDGET);
+    let needs_budget = (interrupts && !has_alarm) || outgrows_budget;
+    let budget = needs_budget.then_some(&BUDGET);
+
     let ends_serving_pod = match step {
         Step::Stop { .. } => interrupts,
         Step::Remove { node, .. } => node.as_ref().is_some_and(is_serving_voter),
         _ => false,
     };
     let dry_run = ends_serving_pod.then_some(&NEXT_PODS);
-    needed.iter().chain(budget).chain(dry_run).find_map(|it| failures.last(*it))
+
+    needed.iter().chain(budget).chain(dry_run).find_map(|work| failures.last(*work))
 }
 
 /// The failure that keeps a cluster from being ready although the planner is done. One that is ready
 /// already stays so until the failure has lasted.
 pub(crate) fn failure_before_ready(failures: &Failures, is_ready: bool) -> Option<&TurnFailure> {
     let mut needed = BEFORE_INTERRUPTION.iter().chain(&BEFORE_READY);
-    needed.find_map(|it| if is_ready { failures.lasting(*it) } else { failures.last(*it) })
+    needed.find_map(|work| if is_ready { failures.lasting(*work) } else { failures.last(*work) })
 }
 
 #[cfg(test)]
@@ -113,6 +118,7 @@ mod tests {
         let restart = Step::Stop { node: node(1), member: None, why: StopReason::Restart };
         let mut silent = Paper::new(3);
         silent.node(1).health = Health::Silent;
+
         assert!(waits_for(NEXT_PODS, Paper::new(3), &restart));
         assert!(!waits_for(NEXT_PODS, silent, &restart));
     }
@@ -128,9 +134,12 @@ mod tests {
         );
         assert!(waits(Paper::new(3), &restart));
 
-        let (mut silent, mut full) = (Paper::new(3), Paper::new(3));
+        let mut silent = Paper::new(3);
         silent.node(1).health = Health::Silent;
-        full.seen.stores.values_mut().for_each(|it| it.alarms.extend([Alarm::NoSpace]));
+        let mut full = Paper::new(3);
+        for store in full.seen.stores.values_mut() {
+            store.alarms.extend([Alarm::NoSpace]);
+        }
         assert!(!waits(silent, &restart) && !waits(full, &restart));
     }
 }

@@ -54,38 +54,42 @@ impl ClusterStatus {
     /// Whether `deletionPolicy: Delete` covers a claim: it is empty, or belongs to this cluster or
     /// to the one that the last recovery has ended.
     fn owns_volume(&self, claim: &PersistentVolumeClaim) -> bool {
-        let is_own = self.founding.as_ref().is_some_and(|it| match volume_data_owner(claim) {
-            Some(owner) => {
-                owner.is_of_cluster(it.cluster.unwrap_or_else(|| it.cluster_id()), Some(it.id))
-            }
-            None => founding_of(claim) == Some(it.id),
-        });
+        let is_own =
+            self.founding.as_ref().is_some_and(|founding| match volume_data_owner(claim) {
+                Some(owner) => owner.is_of_cluster(
+                    founding.cluster.unwrap_or_else(|| founding.cluster_id()),
+                    Some(founding.id),
+                ),
+                None => founding_of(claim) == Some(founding.id),
+            });
         is_own || self.uses_volume(claim) || self.is_blank(claim) || self.is_of_predecessor(claim)
     }
 
     fn uses_volume(&self, claim: &PersistentVolumeClaim) -> bool {
         let name = &claim.metadata.name;
         self.places.values().any(|place| {
-            place.volume == *name || place.successor.as_ref().is_some_and(|it| it.volume == *name)
+            place.volume == *name
+                || place.successor.as_ref().is_some_and(|next| next.volume == *name)
         })
     }
 
     fn is_of_predecessor(&self, claim: &PersistentVolumeClaim) -> bool {
-        self.recovery.as_ref().is_some_and(|it| match volume_data_owner(claim) {
-            Some(owner) => owner.cluster == it.former_cluster,
-            None => founding_of(claim) == Some(it.former_founding),
+        self.recovery.as_ref().is_some_and(|recovery| match volume_data_owner(claim) {
+            Some(owner) => owner.cluster == recovery.former_cluster,
+            None => founding_of(claim) == Some(recovery.former_founding),
         })
     }
 
     /// Whether the operator has made this claim, and no member has written to it.
     fn is_blank(&self, claim: &PersistentVolumeClaim) -> bool {
         let Some(founding) = founding_of(claim) else { return false };
+
         // A claim that is being restored has no volume until a pod needs it.
-        let has_source = claim.spec.as_ref().is_some_and(|it| {
-            it.data_source.is_some() || it.data_source_ref.is_some() || it.selector.is_some()
+        let has_source = claim.spec.as_ref().is_some_and(|spec| {
+            spec.data_source.is_some() || spec.data_source_ref.is_some() || spec.selector.is_some()
         });
         let was_only_tried = claim.labels().contains_key(TRIAL_LABEL)
-            && self.founding.as_ref().is_some_and(|it| it.id == founding);
+            && self.founding.as_ref().is_some_and(|present| present.id == founding);
         volume_data_owner(claim).is_none()
             && !has_source
             && (was_never_bound(claim) || was_only_tried || self.given_up == Some(founding))
@@ -98,14 +102,17 @@ impl ClusterStatus {
         if is_kept_by_recovery(claim) || self.is_of_predecessor(claim) {
             return Content::BeforeRecovery;
         }
-        let founding = self.founding.as_ref().map(|it| it.id);
+
+        let founding = self.founding.as_ref().map(|founding| founding.id);
         if let Some(owner) = volume_data_owner(claim) {
             let reason = owner.reason_to_keep(list, founding);
             return reason.map_or(Content::RemovedMember, Content::Foreign);
         }
+
         // A learner can be removed before it has reported whose data it has.
         let pod = claim.annotations().get(PLACE_ANNOTATION);
-        let is_given_up = pod.is_some_and(|pod| self.places.values().all(|it| it.pod != *pod));
+        let is_given_up =
+            pod.is_some_and(|pod| self.places.values().all(|place| place.pod != *pod));
         if is_given_up && founding.is_some() && founding_of(claim) == founding {
             return Content::RemovedMember;
         }
@@ -127,12 +134,18 @@ fn unused_volumes<'a>(
     cluster: &Cluster,
     raw: &'a RawObservation,
 ) -> Vec<(&'a PersistentVolumeClaim, Content)> {
-    let (status, Some(list)) = (cluster.status(), raw.members.known()) else { return Vec::new() };
-    let unused = raw.claims.values().filter(|it| {
-        node_of(*it).is_some() && !status.uses_volume(it) && volume_deleted_at(it).is_none()
+    let status = cluster.status();
+    let Some(list) = raw.members.known() else { return Vec::new() };
+
+    let unused = raw.claims.values().filter(|claim| {
+        node_of(*claim).is_some()
+            && !status.uses_volume(claim)
+            && volume_deleted_at(claim).is_none()
     });
-    let mut unused: Vec<_> = unused.map(|it| (it, status.content_of(it, list))).collect();
-    unused.sort_by_key(|(it, _)| (set_aside_at(it).unwrap_or(u64::MAX), it.creation_timestamp()));
+    let mut unused: Vec<_> = unused.map(|claim| (claim, status.content_of(claim, list))).collect();
+    unused.sort_by_key(|(claim, _)| {
+        (set_aside_at(claim).unwrap_or(u64::MAX), claim.creation_timestamp())
+    });
     unused
 }
 
@@ -152,8 +165,11 @@ pub(crate) fn foreign_claims(
 
 /// Deletes empty claims, and those of removed members except for the newest of each node.
 pub(crate) fn plan_pruning<'a>(cluster: &Cluster, raw: &'a RawObservation) -> Vec<ClaimAction<'a>> {
-    let keep = cluster.object.spec.remediation.as_ref().and_then(|r| r.keep_aside).unwrap_or(1);
-    let (mut actions, mut counts) = (Vec::new(), BTreeMap::<_, u64>::new());
+    let remediation = cluster.object.spec.remediation.as_ref();
+    let keep = remediation.and_then(|remediation| remediation.keep_aside).unwrap_or(1);
+
+    let mut actions = Vec::new();
+    let mut counts = BTreeMap::<_, u64>::new();
     for (claim, content) in unused_volumes(cluster, raw).into_iter().rev() {
         match content {
             Content::Empty => actions.push(ClaimAction::Delete(claim)),
@@ -165,7 +181,7 @@ pub(crate) fn plan_pruning<'a>(cluster: &Cluster, raw: &'a RawObservation) -> Ve
                 } else if set_aside_at(claim).is_none() {
                     // The newest claim must sort last even if an older one's time is in the future.
                     let last = raw.claims.values().filter_map(set_aside_at).max();
-                    let at = raw.now.0.max(last.map_or(0, |it| it.saturating_add(1)));
+                    let at = raw.now.0.max(last.map_or(0, |last| last.saturating_add(1)));
                     actions.push(ClaimAction::SetAside { claim, at });
                 }
             }
@@ -183,11 +199,12 @@ pub(crate) fn claim_to_give_up<'a>(
     refusal: &str,
 ) -> Option<&'a PersistentVolumeClaim> {
     let mut spare = unused_volumes(cluster, raw);
-    spare.retain(|(_, it)| matches!(it, Content::Empty | Content::RemovedMember));
-    spare.sort_by_key(|(_, it)| *it != Content::Empty);
-    let bytes = spare.iter().filter_map(|(it, _)| requested_bytes(it)).sum();
+    spare.retain(|(_, content)| matches!(content, Content::Empty | Content::RemovedMember));
+    spare.sort_by_key(|(_, content)| *content != Content::Empty);
+
+    let bytes = spare.iter().filter_map(|(claim, _)| requested_bytes(claim)).sum();
     let (first, _) = spare.first()?;
-    makes_room(refusal, spare.len(), bytes)?.then_some(*first)
+    if makes_room(refusal, spare.len(), bytes)? { Some(*first) } else { None }
 }
 
 /// Whether a claim is deleted together with the resource, under `deletionPolicy: Delete`.
@@ -198,8 +215,8 @@ pub(crate) fn goes_with_cluster(object: &ClusterObject, claim: &PersistentVolume
 /// Whether a refused claim would fit if so many claims with so many bytes were deleted; `None` if
 /// the refusal is not a quota's.
 fn makes_room(refusal: &str, claims: usize, bytes: u128) -> Option<bool> {
-    fits_quota(refusal, |it| {
-        UNIT * if it.ends_with("requests.storage") { bytes } else { claims as u128 }
+    fits_quota(refusal, |resource| {
+        UNIT * if resource.ends_with("requests.storage") { bytes } else { claims as u128 }
     })
 }
 
@@ -212,8 +229,10 @@ pub(crate) fn deleted_volumes(
     raw: &RawObservation,
 ) -> BTreeMap<String, Timestamp> {
     let mut deleted = cluster.status().deleted_volumes.clone();
-    let started =
-        |id| seen.members.known()?.members.iter().find(|m| m.id == id).map(Member::is_started);
+    let started = |id| {
+        seen.members.known()?.members.iter().find(|member| member.id == id).map(Member::is_started)
+    };
+
     let mut in_use = BTreeSet::new();
     for place in cluster.status().places.values().filter(|place| place.started) {
         let Some(volume) = &place.volume else { continue };
@@ -223,12 +242,14 @@ pub(crate) fn deleted_volumes(
                 let at = interpret::volume_deleted_at(claim);
                 at.map(|at| Timestamp(seen.now.0.saturating_sub(raw.now.since(at))))
             }
-            None => (cluster.member_of(place).and_then(started) == Some(true)).then_some(seen.now),
+            None if cluster.member_of(place).and_then(started) == Some(true) => Some(seen.now),
+            None => None,
         };
         if let Some(at) = at {
             deleted.entry(volume.clone()).or_insert(at);
         }
     }
+
     deleted.retain(|volume, at| {
         let at = seen.record.deleted_volumes.get(volume).unwrap_or(at);
         in_use.contains(volume) || seen.now.since(*at) < DELETED_VOLUME_KEPT_MS
@@ -265,7 +286,9 @@ mod tests {
             role: Role::Voter,
         };
         let list = MemberList { cluster: ClusterId(0xc1), members: vec![member], leader: None };
-        let (bound, unbound) = (json!({"volumeName": "pv"}), json!({}));
+
+        let bound = json!({"volumeName": "pv"});
+        let unbound = json!({});
         let restoring = json!({"dataSource": {"kind": "VolumeSnapshot", "name": "s"}});
         for (ids, spec, expected, is_owned) in [
             (["c1", "2", "f1"], &bound, "RemovedMember", true),

@@ -34,7 +34,8 @@ pub(crate) fn has_never_run(place: &NodePlace, raw: &RawObservation) -> bool {
     let claim = place.volume.as_ref().and_then(|volume| raw.claims.get(volume));
     let is_first = |pod: &Pod| {
         let annotations = pod.metadata.annotations.as_ref();
-        annotations.is_some_and(|it| it.contains_key(FIRST_START_ANNOTATION)) && !is_scheduled(pod)
+        annotations.is_some_and(|annotations| annotations.contains_key(FIRST_START_ANNOTATION))
+            && !is_scheduled(pod)
     };
     claim.is_some_and(was_never_bound) || raw.pods.get(&place.pod).is_some_and(is_first)
 }
@@ -46,14 +47,15 @@ pub(crate) fn was_never_started(founding: &Founding, raw: &RawObservation) -> bo
         |name: &String| founding.nodes.values().any(|url| url.contains(&format!("//{name}.")));
     let mut claims = raw.claims.iter();
     founding.cluster.is_none()
-        && claims.any(|(name, it)| is_of_founder(name) && was_never_bound(it))
+        && claims.any(|(name, claim)| is_of_founder(name) && was_never_bound(claim))
 }
 
 /// Refuses volumes with data that was copied from another namespace or from a cluster of
 /// another name. The members in it know the addresses of their peers, and would join the other
 /// cluster.
 pub(crate) fn check_volume_origin(cluster: &Cluster, founding: &Founding) -> Result<(), SpecError> {
-    let (peers, here) = (cluster.names.peer_service(), &cluster.names.namespace);
+    let peers = cluster.names.peer_service();
+    let here = &cluster.names.namespace;
     let of = |url: &String| -> Option<(String, String)> {
         let mut parts = url.split('.').skip(1);
         Some((parts.next()?.to_owned(), parts.next()?.to_owned()))
@@ -63,6 +65,7 @@ pub(crate) fn check_volume_origin(cluster: &Cluster, founding: &Founding) -> Res
     if hosts.iter().any(|(service, namespace)| *service == peers && namespace == here) {
         return Ok(());
     }
+
     let origin = service.strip_suffix("-peers").unwrap_or(service);
     let name = &cluster.names.cluster;
     Err(SpecError {
@@ -95,14 +98,18 @@ pub(crate) fn record_founding_stage(
         times.founding_stages.remove(&place.pod);
         return None;
     }
+
     let claim = place.volume.as_ref().and_then(|volume| raw.claims.get(volume));
     let phase = raw.reports.get(node).map(|report| report.phase);
     let stage = FoundingStage::of(claim, raw.pods.get(&place.pod), phase);
-    let reached = times.founding_stages.entry(place.pod.clone()).or_insert((stage, raw.steady_now));
-    if stage > reached.0 {
-        *reached = (stage, raw.steady_now);
+
+    let (reached, reached_at) =
+        times.founding_stages.entry(place.pod.clone()).or_insert((stage, raw.steady_now));
+    if stage > *reached {
+        *reached = stage;
+        *reached_at = raw.steady_now;
     }
-    Some(reached.1)
+    Some(*reached_at)
 }
 
 /// Names the storage class from which a volume is awaited, as an addition to the reason why a
@@ -119,7 +126,7 @@ pub(crate) fn describe_awaited_storage_class(
         let spec = claim.spec.as_ref()?;
         spec.storage_class_name.as_deref()
     });
-    class.map(|it| format!(" (its volume: none yet of the class {it})"))
+    class.map(|class| format!(" (its volume: none yet of the class {class})"))
 }
 
 /// Whether a claim that has no volume yet differs from what the spec asks for now. A claim that
@@ -135,16 +142,21 @@ pub(crate) fn is_claim_outdated(
     let Some(claim) = place.volume.as_ref().and_then(|volume| raw.claims.get(volume)) else {
         return place.volume.is_none();
     };
-    let Some(spec) = claim.spec.as_ref().filter(|_| was_never_bound(claim)) else {
+    let Some(spec) = &claim.spec else { return false };
+    if !was_never_bound(claim) {
         return false;
-    };
-    let has = spec.resources.as_ref().and_then(|it| it.requests.as_ref()?.get("storage"));
-    let is_other_size = has.is_some_and(|it| quantity_bytes(&it.0) != quantity_bytes(&wanted.size));
+    }
+
+    let has =
+        spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get("storage"));
+    let is_other_size =
+        has.is_some_and(|size| quantity_bytes(&size.0) != quantity_bytes(&wanted.size));
     let modes: Vec<_> = wanted.access_modes.iter().map(ToString::to_string).collect();
+    let has_other_modes = spec.access_modes.as_ref().is_some_and(|present| *present != modes);
     // Kubernetes fills in the default class, so a spec without a class fits any.
-    wanted.storage_class_name.is_some() && wanted.storage_class_name != spec.storage_class_name
-        || is_other_size
-        || spec.access_modes.as_ref().is_some_and(|it| *it != modes)
+    let has_other_class =
+        wanted.storage_class_name.is_some() && wanted.storage_class_name != spec.storage_class_name;
+    has_other_class || is_other_size || has_other_modes
 }
 
 /// Refuses claims with the data of several clusters, because only a person knows which is wanted.
@@ -153,13 +165,14 @@ pub(crate) fn check_single_cluster(raw: &RawObservation) -> Result<(), SpecError
     for (name, claim) in &raw.claims {
         let counts = !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION)
             && claim.metadata.deletion_timestamp.is_none();
-        if let Some(owner) = interpret::volume_data_owner(claim).filter(|_| counts) {
+        if counts && let Some(owner) = interpret::volume_data_owner(claim) {
             names.entry((owner.cluster, owner.founding)).or_default().push(name.as_str());
         }
     }
     if names.len() < 2 {
         return Ok(());
     }
+
     let groups: Vec<_> =
         names.iter().map(|((id, _), names)| format!("{id} on {}", names.join(", "))).collect();
     let what = format!("the claims have data of several clusters: {}", groups.join(" and "));
@@ -186,13 +199,15 @@ pub(crate) fn founding_and_places_on_volumes(
             && !founding_ids.contains(&founding)
             && interpret::volume_data_owner(claim).is_none()
     };
+
     let mut places = BTreeMap::new();
     let mut founding: Option<Founding> = None;
     // A node has two claims during a replacement. It gets the newest one that has data.
     let mut claims: Vec<_> = raw.claims.iter().filter(|(_, claim)| !is_left_over(claim)).collect();
-    claims.sort_by_key(|(_, it)| {
-        (interpret::volume_data_owner(it).is_some(), it.creation_timestamp())
+    claims.sort_by_key(|(_, claim)| {
+        (interpret::volume_data_owner(claim).is_some(), claim.creation_timestamp())
     });
+
     for (name, claim) in claims {
         if annotation(claim, SET_ASIDE_AT_ANNOTATION).is_some()
             || claim.metadata.deletion_timestamp.is_some()
@@ -207,10 +222,13 @@ pub(crate) fn founding_and_places_on_volumes(
         else {
             continue;
         };
+
         let owner = interpret::volume_data_owner(claim);
-        let (volume, member) = (Some(name.clone()), owner.as_ref().map(|it| it.member));
+        let volume = Some(name.clone());
+        let member = owner.as_ref().map(|owner| owner.member);
         let place = NodePlace { pod, volume, member, started: true, ..NodePlace::default() };
         places.insert(node.clone(), place);
+
         let founding = founding.get_or_insert_with(|| Founding {
             id,
             token: annotation(claim, TOKEN_ANNOTATION).unwrap_or_default(),
@@ -225,7 +243,7 @@ pub(crate) fn founding_and_places_on_volumes(
         let quota = annotation(claim, DEFAULT_QUOTA_ANNOTATION).and_then(|text| text.parse().ok());
         founding.default_quota_bytes = founding.default_quota_bytes.max(quota);
         founding.started.insert(node);
-        founding.cluster = founding.cluster.or(owner.map(|it| it.cluster));
+        founding.cluster = founding.cluster.or(owner.map(|owner| owner.cluster));
     }
     Some((founding?, places))
 }
@@ -291,8 +309,9 @@ mod tests {
         claims: &[(&str, PersistentVolumeClaim)],
         pods: &[(&str, Pod)],
     ) -> RawObservation {
-        let named = |(name, it): &(&str, PersistentVolumeClaim)| ((*name).to_owned(), it.clone());
-        let named_pod = |(name, it): &(&str, Pod)| ((*name).to_owned(), it.clone());
+        let named =
+            |(name, claim): &(&str, PersistentVolumeClaim)| ((*name).to_owned(), claim.clone());
+        let named_pod = |(name, pod): &(&str, Pod)| ((*name).to_owned(), pod.clone());
         RawObservation {
             now: Timestamp(0),
             steady_now: Timestamp(0),
@@ -335,10 +354,11 @@ mod tests {
                     if is_first { json!({FIRST_START_ANNOTATION: "true"}) } else { json!({}) };
                 pod(&annotations, &if has_machine { json!("node-1") } else { json!(null) })
             });
-            let pods: Vec<_> = made.map(|it| ("c-0-bcdfg", it)).into_iter().collect();
+            let pods: Vec<_> = made.map(|pod| ("c-0-bcdfg", pod)).into_iter().collect();
             let raw = observation_with(&[("c-0-bcdfg", claim(&volume, phase))], &pods);
             assert_eq!(has_never_run(&place, &raw), is_proof, "{what}");
         }
+
         assert!(
             !has_never_run(&place, &observation_with(&[], &[])),
             "that nothing is there proves nothing"
@@ -348,7 +368,7 @@ mod tests {
     #[test]
     fn a_founding_was_never_started_if_one_of_its_nodes_has_no_volume() {
         let url = |node: &str| format!("http://{node}.c-peers.databases.svc:2380");
-        let nodes = ["c-0-bcdfg", "c-1-bcdfg"].map(|it| (NodeName::from(&it[..3]), url(it)));
+        let nodes = ["c-0-bcdfg", "c-1-bcdfg"].map(|pod| (NodeName::from(&pod[..3]), url(pod)));
         let founding = |cluster| Founding {
             id: FoundingId(1),
             token: "c".to_owned(),
@@ -362,6 +382,7 @@ mod tests {
         let with = |name| {
             observation_with(&[("c-0-bcdfg", bound()), (name, claim(&json!(null), "Pending"))], &[])
         };
+
         assert!(was_never_started(&founding(None), &with("c-1-bcdfg")));
         assert!(
             !was_never_started(&founding(Some(ClusterId(1))), &with("c-1-bcdfg")),

@@ -10,9 +10,11 @@ pub(crate) fn hibernation_facts(
     raw: &RawObservation,
     has_backup_job: bool,
 ) -> Hibernation {
-    let (spec, status) = (&cluster.object.spec, cluster.status());
+    let spec = &cluster.object.spec;
+    let status = cluster.status();
+
     let stage = if status.hibernated {
-        let places = status.places.iter().filter(|(_, it)| raw.pods.contains_key(&it.pod));
+        let places = status.places.iter().filter(|(_, place)| raw.pods.contains_key(&place.pod));
         let remaining = places.map(|(node, place)| {
             let is_kept = place.volume.is_some() && !is_volume_being_deleted(place, raw);
             (node.clone(), if is_kept { DataOnStop::Kept } else { DataOnStop::Lost })
@@ -21,5 +23,6 @@ pub(crate) fn hibernation_facts(
     } else {
         HibernationStage::Awake { has_successors: cluster.has_successors(), has_backup_job }
     };
+
     Hibernation { is_wanted: spec.is_hibernated(), is_paused: spec.is_paused(), stage }
 }

@@ -27,10 +27,11 @@ pub(crate) fn detect_other_operator(cluster: &Cluster, memory: &mut Memory, raw:
         .values()
         .find(|place| was_made_by_other_operator(cluster, &memory.operator_check, place, raw));
     let image = foreign_place.and_then(|place| operators_image(cluster, raw.pods.get(&place.pod)?));
-    let found = image.map(|it| OtherOperator::Found {
-        its_image: it.to_owned(),
+    let found = image.map(|image| OtherOperator::Found {
+        its_image: image.to_owned(),
         own_image: cluster.node_image.clone(),
     });
+
     let is_recent = |at: Timestamp| raw.now.since(at) < OTHER_OPERATOR_TRUCE_MS;
     memory.problems.other_operator = match (found, reported_conflict(cluster)) {
         // Each operator describes the conflict from its own side. The first report stays, or they
@@ -68,8 +69,9 @@ pub(crate) fn operators_image<'a>(cluster: &Cluster, pod: &'a Pod) -> Option<&'a
     if spec.engine() == Engine::Embedded {
         return interpret::member_image(pod).filter(|_| spec.image.is_none());
     }
+
     let mut containers = pod.spec.as_ref()?.init_containers.iter().flatten();
-    containers.find(|it| it.name == COPY_CONTAINER)?.image.as_deref()
+    containers.find(|container| container.name == COPY_CONTAINER)?.image.as_deref()
 }
 
 /// Whether a pod keeps its image while two operators disagree. No canary can pass meanwhile, because
@@ -80,10 +82,10 @@ pub(crate) fn is_left_to_other_operator(
     place: &NodePlace,
     raw: &RawObservation,
 ) -> bool {
-    let image = raw.pods.get(&place.pod).and_then(|it| operators_image(cluster, it));
+    let image = raw.pods.get(&place.pod).and_then(|pod| operators_image(cluster, pod));
     was_made_by_other_operator(cluster, &memory.operator_check, place, raw)
         || memory.problems.other_operator.is_some()
-            && image.is_some_and(|it| it != ObjectBuilder::of(cluster).node_image)
+            && image.is_some_and(|image| image != ObjectBuilder::of(cluster).node_image)
 }
 
 /// The same as [`is_from_other_operator`], for the pod at a place.
@@ -116,7 +118,8 @@ pub(crate) fn is_from_other_operator(
         None => created_at.since(operator_check.executor_created_at) > MAX_CLOCK_SKEW_MS,
     };
     let is_recent = |at: Timestamp| now.since(at) < OTHER_OPERATOR_TRUCE_MS;
-    operators_image(cluster, pod)
-        .is_some_and(|it| it != cluster.node_image && it != ObjectBuilder::of(cluster).node_image)
-        && created_at.is_some_and(|at| is_recent(at) && is_foreign(at))
+
+    operators_image(cluster, pod).is_some_and(|image| {
+        image != cluster.node_image && image != ObjectBuilder::of(cluster).node_image
+    }) && created_at.is_some_and(|at| is_recent(at) && is_foreign(at))
 }

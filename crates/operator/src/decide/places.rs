@@ -32,6 +32,7 @@ pub(crate) fn choose_places(
             }
             continue;
         };
+
         let was_founding_given_up =
             cluster.is_founding_given_up() && !raw.pods.contains_key(&place.pod);
         if was_founding_given_up {
@@ -42,20 +43,22 @@ pub(crate) fn choose_places(
             }
             continue;
         }
+
         if !needs_new_place(cluster, &place, raw) {
             cluster.draft_places.remove(&node);
             continue;
         }
-        if let Some(next) = place.successor.as_ref().filter(|it| it.is_placed(raw)) {
+        if let Some(next) = place.successor.as_ref().filter(|next| next.is_placed(raw)) {
             cluster.draft_places.insert(node, next.place());
             continue;
         }
+
         // The volume is used again if it still exists and no other pod can write to it.
         let is_gone = !raw.pods.contains_key(&place.pod);
         let volume =
             place.volume.clone().filter(|name| is_gone && raw.usable_claim(name).is_some());
         let is_stale = |draft: &NodePlace| {
-            let reuses = draft.volume.as_ref().is_some_and(|v| *v != draft.pod);
+            let reuses = draft.volume.as_ref().is_some_and(|claim| *claim != draft.pod);
             reuses != volume.is_some()
         };
         if cluster.draft_places.get(&node).is_none_or(is_stale) {

@@ -75,16 +75,18 @@ pub(crate) fn is_pod_obsolete(
     {
         return false;
     }
-    let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
+
+    let annotation =
+        |key| pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key));
+    let restarted_at = annotation(RESTARTED_AT_ANNOTATION).map(String::as_str);
     let is_outdated = annotation(DIGEST_ANNOTATION)
         != Some(&ObjectBuilder::of(cluster).pod_digest(config))
-        || cluster
-            .object
-            .spec
-            .rollout_policy()
-            .asks_for_restart(annotation(RESTARTED_AT_ANNOTATION).map(String::as_str));
-    let args = pod.spec.iter().flat_map(|s| &s.containers).flat_map(|c| c.args.iter().flatten());
+        || cluster.object.spec.rollout_policy().asks_for_restart(restarted_at);
+
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let args = containers.flat_map(|container| container.args.iter().flatten());
     let arguments: Vec<_> = args.cloned().collect();
+
     // A restarted container learns from this annotation which member has run in its pod
     // (`QUORATE_HAS_RUN`).
     let has_run = annotation(MEMBER_ID_ANNOTATION).is_some();
@@ -94,10 +96,12 @@ pub(crate) fn is_pod_obsolete(
     let replaces = start.replaces.map(|id| format!("--replaces={id}"));
     let has_expected_arguments =
         [expected, replaces].into_iter().flatten().all(|arg| arguments.contains(&arg));
+
     let holds_data = place.volume.is_none() && has_run;
     if holds_data && !has_quorum {
         return false;
     }
+
     let pod_state = interpret::pod_state(Some(pod), None, None, now);
     let max_backoff = if holds_data { MAX_BACKOFF_WITH_DATA_MS } else { MAX_BACKOFF_MS };
     let is_backoff_too_long = pod_state.ended_at.is_some_and(|at| now.since(at) > max_backoff);

@@ -11,12 +11,16 @@ pub(crate) const UNIT: u128 = 1_000_000_000;
 /// refusal is not a quota's. Its form is that of `CheckRequest` in Kubernetes' admission plugin
 /// `resourcequota`, which names only the first quota that is exceeded.
 pub(crate) fn fits_quota(refusal: &str, freed: impl Fn(&str) -> u128) -> Option<bool> {
-    let (_, amounts) = refusal.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
+    let (_, quota) = refusal.split_once("exceeded quota: ")?;
+    let (_, amounts) = quota.split_once(", requested: ")?;
     let (requested, rest) = amounts.split_once(", used: ")?;
     let (used, limited) = rest.split_once(", limited: ")?;
     let amount = |list: &str, resource: &str| {
-        quantity_nanos(list.split(',').find_map(|it| it.strip_prefix(resource)?.strip_prefix('='))?)
+        let quantity =
+            list.split(',').find_map(|item| item.strip_prefix(resource)?.strip_prefix('='))?;
+        quantity_nanos(quantity)
     };
+
     let mut fits = true;
     for item in requested.split(',') {
         let (resource, _) = item.split_once('=')?;
@@ -33,6 +37,7 @@ pub(crate) fn pod_usage(pod: &Pod, resource: &str) -> u128 {
         return UNIT;
     }
     let Some(spec) = &pod.spec else { return 0 };
+
     let limit = resource.strip_prefix("limits.");
     let name = limit.or(resource.strip_prefix("requests.")).unwrap_or(resource);
     let usage = |container: &Container| {
@@ -40,8 +45,10 @@ pub(crate) fn pod_usage(pod: &Pod, resource: &str) -> u128 {
         let amounts = if limit.is_some() { &resources.limits } else { &resources.requests };
         quantity_nanos(&amounts.as_ref()?.get(name)?.0)
     };
+
     // An init container that is restarted keeps running beside all containers after it.
-    let (mut sidecars, mut peak) = (0, 0);
+    let mut sidecars = 0;
+    let mut peak = 0;
     for container in spec.init_containers.iter().flatten() {
         let running = sidecars + usage(container).unwrap_or(0);
         peak = peak.max(running);
@@ -49,9 +56,10 @@ pub(crate) fn pod_usage(pod: &Pod, resource: &str) -> u128 {
             sidecars = running;
         }
     }
-    let overhead = spec.overhead.as_ref().and_then(|it| quantity_nanos(&it.get(name)?.0));
-    peak.max(sidecars + spec.containers.iter().filter_map(usage).sum::<u128>())
-        + overhead.unwrap_or(0)
+
+    let running = sidecars + spec.containers.iter().filter_map(usage).sum::<u128>();
+    let overhead = spec.overhead.as_ref().and_then(|amounts| quantity_nanos(&amounts.get(name)?.0));
+    peak.max(running) + overhead.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -70,6 +78,7 @@ mod tests {
             "overhead": {"cpu": "50m"},
         }}))
         .unwrap();
+
         for (resource, requested, used, limited, fits) in [
             ("pods", "1", "3", "3", true),
             ("count/pods", "1", "3", "2", false),
@@ -83,8 +92,9 @@ mod tests {
                 "pods \"c-0-bcdfg\" is forbidden: exceeded quota: q, requested: {resource}={requested}, \
                  used: {resource}={used}, limited: {resource}={limited}"
             );
-            assert_eq!(fits_quota(&refusal, |it| pod_usage(&old, it)), Some(fits), "{refusal}");
+            assert_eq!(fits_quota(&refusal, |name| pod_usage(&old, name)), Some(fits), "{refusal}");
         }
+
         assert_eq!(fits_quota("failed quota: q: must specify limits.cpu", |_| UNIT), None);
     }
 }

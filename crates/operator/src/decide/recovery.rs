@@ -21,15 +21,20 @@ pub(crate) fn check_request(
 ) -> Result<Option<Recovery>, String> {
     let command =
         format!("kubectl quorate recover {} -n {}", cluster.names.cluster, cluster.names.namespace);
-    let RecoveryAnnotation { choice, is_only_writer } = serde_json::from_str(request)
-        .map_err(|it| format!("{RECOVER_ANNOTATION} cannot be read ({it}); use: {command}"))?;
+    let RecoveryAnnotation { choice, is_only_writer } =
+        serde_json::from_str(request).map_err(|error| {
+            format!("{RECOVER_ANNOTATION} cannot be read ({error}); use: {command}")
+        })?;
+
     let status = ClusterStatus { remains: outage.remains.clone(), ..cluster.status().clone() };
-    if status.recovery.as_ref().is_some_and(|it| it.former_founding == choice.founding) {
+    if status.recovery.as_ref().is_some_and(|recovery| recovery.former_founding == choice.founding)
+    {
         return Ok(None);
     }
-    if status.founding.as_ref().is_none_or(|it| it.id != choice.founding) {
+    if status.founding.as_ref().is_none_or(|founding| founding.id != choice.founding) {
         return Err(format!("the request is for another bootstrap; look again with: {command}"));
     }
+
     if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
         return Err(refusal);
     }
@@ -38,6 +43,7 @@ pub(crate) fn check_request(
     if (status.superseded == Some(true) || is_standby) && !is_only_writer {
         return Err(format!("another cluster may accept these clients' writes; use: {command}"));
     }
+
     let too_early = || format!("the outage has just begun; look again with: {command}");
     let lost = status.lost_cluster().ok_or_else(too_early)?;
     Ok(Some(Recovery {
@@ -65,6 +71,7 @@ pub(crate) fn check_unfinished_restore(
     if status.is_recovering() || cluster.is_only_observed() {
         return Ok(());
     }
+
     if let Some(founding) = &status.founding {
         let is_open = founding.is_restore() && founding.cluster.is_none();
         // A first node that answers has its data, and needs the snapshot no longer.
@@ -75,11 +82,13 @@ pub(crate) fn check_unfinished_restore(
         }
         return Ok(());
     }
-    let kept = raw.claims.iter().filter(|(_, it)| is_kept_by_recovery(it));
+
+    let kept = raw.claims.iter().filter(|(_, claim)| is_kept_by_recovery(claim));
     let names: Vec<_> = kept.map(|(name, _)| name.as_str()).collect();
     if names.is_empty() {
         return Ok(());
     }
+
     let what = format!("the volumes {} are left from an unfinished recovery", names.join(", "));
     let fix = format!(
         "to recover from them, remove their annotation {SET_ASIDE_AT_ANNOTATION}; to restore a \
@@ -115,6 +124,7 @@ mod tests {
         };
         let backup = Some(BackupStatus::default());
         let status = ClusterStatus { recovery: Some(recovery), backup, ..ClusterStatus::default() };
+
         let lost = status.lost_cluster().unwrap();
         assert_eq!((lost.id, lost.timeline, lost.backup_index), (ClusterId(7), Some(2), Some(90)));
     }

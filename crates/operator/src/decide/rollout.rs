@@ -36,8 +36,10 @@ fn target_setup(cluster: &Cluster) -> Setup {
         Engine::Embedded => image.clone(),
         Engine::Etcd => format!("{image} {}", cluster.node_image),
     };
+
     let mut pod_template = spec.pod_template.clone().unwrap_or_default();
-    (pod_template.labels, pod_template.annotations) = Default::default();
+    pod_template.labels = BTreeMap::new();
+    pod_template.annotations = BTreeMap::new();
     let mut file = cluster.object.to_cluster_file();
     file.spec.standby = cluster.object.standby_in_force();
     Setup {
@@ -53,12 +55,14 @@ pub(crate) fn find_fallback(cluster: &Cluster) -> Option<Box<Fallback>> {
     let record = cluster.status().rollout.as_ref()?;
     let setup = record.fallback(&target_setup(cluster), restarted_at.as_deref())?.clone();
     let PodFields { resources, pod_template } = serde_json::from_str(&setup.pod).ok()?;
+
     let mut spec = cluster.object.spec.clone();
     let PodTemplateSpec { labels, annotations, .. } = spec.pod_template.take().unwrap_or_default();
     let program = setup.programs.first()?;
     let node_image = if spec.image.is_some() { &cluster.node_image } else { program };
     let (image, node_image) = program.split_once(' ').unwrap_or((program, node_image));
-    (spec.image, spec.resources) = (Some(image.to_owned()), resources);
+    spec.image = Some(image.to_owned());
+    spec.resources = resources;
     spec.pod_template = Some(PodTemplateSpec { labels, annotations, ..pod_template });
     Some(Box::new(Fallback { node_image: node_image.to_owned(), setup, spec }))
 }
@@ -78,10 +82,12 @@ pub(crate) fn read_rollout(
         releases: raw.releases.clone(),
         ..RolloutReadings::default()
     };
+
     // One operator would wait for its canary, and the other call the cluster ready, in turn.
-    if memory.problems.other_operator.is_some() && nodes.values().all(|it| !it.outdated) {
+    if memory.problems.other_operator.is_some() && nodes.values().all(|node| !node.outdated) {
         return readings;
     }
+
     let refusal = match memory.failures.lasting(Work::STEP) {
         Some(TurnFailure::Refused(why)) => Some(why),
         _ => None,
@@ -92,6 +98,7 @@ pub(crate) fn read_rollout(
         if !node.outdated && is_pod_outdated(cluster, wanted, name, place, raw) {
             continue;
         }
+
         let pod = raw.pods.get(&place.pod);
         let is_unstarted = pod.is_none_or(interpret::lacks_image);
         let program = Program {
@@ -101,15 +108,17 @@ pub(crate) fn read_rollout(
             is_rolled_back: false,
         };
         readings.programs.insert(name.clone(), program);
+
         let fault = pod.map_or_else(|| refusal.cloned(), interpret::sidecar_failure);
-        if pod.is_some_and(|it| interpret::unready_sidecars(it).next().is_some()) {
+        if pod.is_some_and(|pod| interpret::unready_sidecars(pod).next().is_some()) {
             readings.unready.insert(name.clone());
         }
         let fault = fault.or_else(|| find_unschedulable_only_member(cluster, wanted, pod?, raw));
-        readings.faults.extend(fault.map(|it| (name.clone(), it)));
+        readings.faults.extend(fault.map(|fault| (name.clone(), fault)));
+
         let has_former_image = pod
-            .and_then(|it| operators_image(cluster, it))
-            .is_some_and(|it| it != cluster.node_image);
+            .and_then(|pod| operators_image(cluster, pod))
+            .is_some_and(|image| image != cluster.node_image);
         readings.is_queued |= has_former_image
             && !memory.upgrades.has_slot(&cluster.object, raw.steady_now)
             && cluster.fallback.is_none();
@@ -129,5 +138,9 @@ fn find_unschedulable_only_member(
     let is_preempting = pod.status.as_ref()?.nominated_node_name.is_some();
     let is_overdue = interpret::age_ms(pod, raw.now) >= wanted.rollout.canary_seconds * 1000;
     let why = interpret::scheduling_failure(pod)?;
-    (is_down && is_overdue && !is_preempting).then(|| format!("its pod has no machine ({why})"))
+    if is_down && is_overdue && !is_preempting {
+        Some(format!("its pod has no machine ({why})"))
+    } else {
+        None
+    }
 }

@@ -26,9 +26,10 @@ pub(crate) fn find_refusal(
     if let Some(failure) = failure_before_step(&memory.failures, plan) {
         return Some(not_now(failure.cause()));
     }
+
     let TurnPlan { wanted, step, raw, .. } = plan;
-    let mut pods = cluster.status().places.values().filter_map(|it| raw.pods.get(&it.pod));
-    let is_any_deleted = pods.any(|it| it.metadata.deletion_timestamp.is_some());
+    let mut pods = cluster.status().places.values().filter_map(|place| raw.pods.get(&place.pod));
+    let is_any_deleted = pods.any(|pod| pod.metadata.deletion_timestamp.is_some());
     match step {
         Step::Found { .. } if !memory.tls.certificates.allow(&cluster.tls_stage()) => {
             Some(not_now("there are no usable certificates"))
@@ -37,7 +38,7 @@ pub(crate) fn find_refusal(
             taken_name_that_pods_need(&memory.problems).map(not_now)
         }
         // A pod that was evicted just before the budget was closed may still answer.
-        Step::Upkeep(it) if it.paused_member().is_some() && is_any_deleted => {
+        Step::Upkeep(upkeep) if upkeep.paused_member().is_some() && is_any_deleted => {
             Some(not_now("the pod of a member is being deleted"))
         }
         _ => memory.tls.certificates.refuse_restart(wanted, step, None),
@@ -52,20 +53,24 @@ pub(crate) fn is_short_wait(
     seen: &Observed,
     step: &Step,
 ) -> bool {
-    if !matches!(step, Step::Wait { .. })
-        || *step == Step::PAUSED
-        || cluster.status().operation.is_some() && !cluster.is_ready()
-    {
+    let has_other_work = cluster.status().operation.is_some() && !cluster.is_ready();
+    if !matches!(step, Step::Wait { .. }) || *step == Step::PAUSED || has_other_work {
         times.unreported_wait_since = None;
         return false;
     }
+
     let since = *times.unreported_wait_since.get_or_insert(seen.now);
     cluster.status().phase == Some(Phase::Ready) && seen.now.since(since) < MIN_REPORTED_WAIT_MS
 }
 
 /// Why the next pods of nodes would be refused.
 pub(crate) fn refused_pods(memory: &Memory) -> BTreeMap<NodeName, String> {
-    let refusal =
-        |it: &DryRun| taken_name_that_pods_need(&memory.problems).or_else(|| it.refusal.clone());
-    memory.dry_runs.iter().filter_map(|(node, it)| Some((node.clone(), refusal(it)?))).collect()
+    let refusal = |dry_run: &DryRun| {
+        taken_name_that_pods_need(&memory.problems).or_else(|| dry_run.refusal.clone())
+    };
+    memory
+        .dry_runs
+        .iter()
+        .filter_map(|(node, dry_run)| Some((node.clone(), refusal(dry_run)?)))
+        .collect()
 }

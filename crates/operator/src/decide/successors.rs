@@ -57,7 +57,7 @@ impl Successor {
     /// Whether a trial has succeeded, and its volume is still there.
     pub(crate) fn is_placed(&self, raw: &RawObservation) -> bool {
         self.tried_at.is_some()
-            && self.volume.as_ref().is_none_or(|it| raw.usable_claim(it).is_some())
+            && self.volume.as_ref().is_none_or(|volume| raw.usable_claim(volume).is_some())
     }
 }
 
@@ -71,12 +71,18 @@ pub(crate) fn needs_trial(
     raw: &RawObservation,
 ) -> bool {
     let Some(list) = raw.members.known() else { return false };
-    let requested = cluster.status().requests.get(node).and_then(|it| it.member);
-    let exists = |it: &String| raw.claims.contains_key(it) && !raw.unreachable_volumes.contains(it);
+    let requested = cluster.status().requests.get(node).and_then(|request| request.member);
+    let exists = |volume: &String| {
+        raw.claims.contains_key(volume) && !raw.unreachable_volumes.contains(volume)
+    };
+
     !place.keeps_volume
         && place.volume.as_ref().is_none_or(exists)
-        && list.members.iter().any(|it| Some(it.id) == requested)
-        && list.members.iter().any(|it| Some(it.id) != requested && it.role == Role::Voter)
+        && list.members.iter().any(|member| Some(member.id) == requested)
+        && list
+            .members
+            .iter()
+            .any(|member| Some(member.id) != requested && member.role == Role::Voter)
 }
 
 fn has_passed_trial(cluster: &Cluster, next: &Successor, raw: &RawObservation) -> bool {
@@ -89,7 +95,7 @@ fn has_passed_trial(cluster: &Cluster, next: &Successor, raw: &RawObservation) -
 fn nodes_awaiting_place(cluster: &Cluster, raw: &RawObservation) -> Vec<NodeName> {
     let waiting = cluster.status().places.iter().filter(|(node, place)| {
         needs_trial(cluster, node, place, raw)
-            && !place.successor.as_ref().is_some_and(|it| has_passed_trial(cluster, it, raw))
+            && !place.successor.as_ref().is_some_and(|next| has_passed_trial(cluster, next, raw))
     });
     waiting.map(|(node, _)| node.clone()).collect()
 }
@@ -110,28 +116,36 @@ pub(crate) fn with_present_successors(
     raw: &RawObservation,
     random: impl Fn() -> Result<u64, PodsError>,
 ) -> Result<ClusterStatus, PodsError> {
-    let (mut status, generation) = (cluster.status().clone(), cluster.object.metadata.generation);
+    let mut status = cluster.status().clone();
+    let generation = cluster.object.metadata.generation;
     for (node, place) in &mut status.places {
         if is_member_removed(cluster, place, raw) {
             continue;
         }
         let is_needed = needs_trial(cluster, node, place, raw);
-        place.successor.take_if(|it| !is_needed || it.generation != generation);
+        place.successor.take_if(|next| !is_needed || next.generation != generation);
         if let Some(next) =
-            place.successor.as_mut().filter(|it| !has_passed_trial(cluster, it, raw))
+            place.successor.as_mut().filter(|next| !has_passed_trial(cluster, next, raw))
         {
             next.tried_at = None;
         }
     }
+
     let keeps_data = matches!(cluster.object.spec.storage(), Storage::Volume(_));
     let serves = |node: &NodeName| {
-        raw.statuses.get(node).is_some_and(|it| it.leader.is_some() && it.role == Role::Voter)
+        raw.statuses
+            .get(node)
+            .is_some_and(|member| member.leader.is_some() && member.role == Role::Voter)
     };
     for node in nodes_awaiting_place(cluster, raw) {
         // Voters that serve take turns, or two successors could count on the same free machine.
         let is_due = !serves(&node)
-            || status.places.iter().all(|(node, it)| serves(node) && it.successor.is_none());
-        let Some(place) = status.places.get_mut(&node).filter(|_| is_due) else { continue };
+            || status.places.iter().all(|(node, place)| serves(node) && place.successor.is_none());
+        if !is_due {
+            continue;
+        }
+
+        let Some(place) = status.places.get_mut(&node) else { continue };
         let NodePlace { pod, volume, .. } = new_place(&node, random()?, None, keeps_data);
         let next = Successor { pod, volume, generation, machine: None, tried_at: None };
         place.successor.get_or_insert(next);
@@ -147,11 +161,14 @@ pub(crate) fn record_request(
 ) {
     let member = member_of(plan.wanted, plan.seen, &node);
     // Once the member is removed, its successor keeps the place that was found for it.
-    if let Some(place) = status.places.get_mut(&node).filter(|_| member.is_some()) {
+    if member.is_some()
+        && let Some(place) = status.places.get_mut(&node)
+    {
         place.keeps_volume = annotation == IN_PLACE_ANNOTATION;
         place.changes_volume = false;
         place.successor = None;
     }
+
     if annotation == CANCEL_ANNOTATION {
         status.requests.remove(&node);
     } else {
@@ -165,14 +182,16 @@ pub(crate) fn plan_trials<'a>(
     raw: &RawObservation,
     trial_pods: &'a [Pod],
 ) -> Vec<TrialAction<'a>> {
-    let (mut actions, mut unused) = (Vec::new(), Vec::from_iter(trial_pods));
+    let mut actions = Vec::new();
+    let mut unused = Vec::from_iter(trial_pods);
     for node in nodes_awaiting_place(cluster, raw) {
         let Some(place) = cluster.status().places.get(&node) else { continue };
         let Some(next) = &place.successor else { continue };
-        let Some(at) = unused.iter().position(|it| it.name_any() == next.trial_pod()) else {
+        let Some(at) = unused.iter().position(|pod| pod.name_any() == next.trial_pod()) else {
             actions.push(TrialAction::Begin { node, next: next.clone() });
             continue;
         };
+
         let pod = unused.swap_remove(at);
         if pod.metadata.deletion_timestamp.is_none() && has_succeeded(pod) {
             let machine = interpret::machine_of(pod);
@@ -183,20 +202,22 @@ pub(crate) fn plan_trials<'a>(
             actions.push(TrialAction::Accept { node, machine, is_same_machine });
             continue;
         }
+
         if interpret::has_ended(pod) && interpret::age_ms(pod, raw.now) > TRIAL_VALIDITY_MS {
             actions.push(TrialAction::Delete(pod));
         }
         actions.extend(trial_failure(pod, raw.now).map(|why| TrialAction::Report { node, why }));
     }
+
     actions.extend(unused.into_iter().map(TrialAction::Delete));
     actions
 }
 
 /// The container counts and not the pod, which a sidecar from a webhook may keep running.
 fn has_succeeded(pod: &Pod) -> bool {
-    let end =
-        interpret::member_container(pod).and_then(|it| it.state.as_ref()?.terminated.as_ref());
-    end.is_some_and(|it| it.exit_code == 0)
+    let end = interpret::member_container(pod)
+        .and_then(|container| container.state.as_ref()?.terminated.as_ref());
+    end.is_some_and(|end| end.exit_code == 0)
 }
 
 /// Why a trial pod does not succeed; `None` while it may only be starting.
@@ -204,7 +225,10 @@ fn trial_failure(pod: &Pod, now: Timestamp) -> Option<String> {
     let state = interpret::pod_state(Some(pod), None, None, now);
     let is_stuck = state.exit.is_some() || interpret::is_unschedulable(pod);
     let patience = if is_stuck { SCHEDULING_GRACE_MS } else { TRIAL_TIMEOUT_MS };
+    if interpret::age_ms(pod, now) <= patience {
+        return None;
+    }
+
     let why = state.detail.unwrap_or_else(|| "see its Events".to_owned());
-    (interpret::age_ms(pod, now) > patience)
-        .then(|| format!("the pod {} does not run ({why})", pod.name_any()))
+    Some(format!("the pod {} does not run ({why})", pod.name_any()))
 }

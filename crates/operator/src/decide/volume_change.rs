@@ -23,16 +23,23 @@ pub(crate) fn plan_volume_change(
     problems: &Problems,
     TurnPlan { seen, step, raw, .. }: TurnPlan<'_>,
 ) -> Option<(ClusterStatus, Option<SpecError>)> {
-    let (spec, mut status) = (&cluster.object.spec, cluster.status().clone());
+    let spec = &cluster.object.spec;
+    let mut status = cluster.status().clone();
     let Storage::Volume(template) = spec.storage() else { return None };
-    let is_allowed = spec.storage.as_ref().is_some_and(|it| it.replace_members == Some(true));
+
+    let is_allowed =
+        spec.storage.as_ref().is_some_and(|storage| storage.replace_members == Some(true));
     let must_change = |place: &NodePlace| {
-        let Some(name) = place.volume.as_ref().filter(|_| is_allowed) else { return false };
+        if !is_allowed {
+            return false;
+        }
+        let Some(name) = &place.volume else { return false };
         let cannot_grow = problems.refused_expansions.contains_key(name);
-        raw.claims.get(name).is_some_and(|it| cannot_grow || differs(it, &template))
+        raw.claims.get(name).is_some_and(|claim| cannot_grow || differs(claim, &template))
     };
-    let refusal =
-        check_move(seen, &template).err().filter(|_| status.places.values().any(must_change));
+    let is_any_due = status.places.values().any(must_change);
+    let refusal = if is_any_due { check_move(seen, &template).err() } else { None };
+
     for (node, place) in &mut status.places {
         if place.changes_volume
             && needs_trial(cluster, node, place, raw)
@@ -42,12 +49,17 @@ pub(crate) fn plan_volume_change(
             status.requests.remove(node);
         }
     }
+
     let is_busy = !step.is_settled()
-        || status.places.iter().any(|(node, it)| needs_trial(cluster, node, it, raw));
-    let due = status.places.iter_mut().filter(|(_, it)| must_change(it));
+        || status.places.iter().any(|(node, place)| needs_trial(cluster, node, place, raw));
+    let due = status.places.iter_mut().filter(|(_, place)| must_change(place));
     let next = due.min_by_key(|(node, _)| status.leader.as_ref() == Some(node));
-    if let Some((node, place)) = next.filter(|_| !is_busy && refusal.is_none()) {
-        (place.keeps_volume, place.changes_volume) = (false, true);
+    if !is_busy
+        && refusal.is_none()
+        && let Some((node, place)) = next
+    {
+        place.keeps_volume = false;
+        place.changes_volume = true;
         status.requests.insert(node.clone(), ReplaceRequest { member: place.member, at: seen.now });
     }
     Some((status, refusal))
@@ -57,8 +69,12 @@ pub(crate) fn plan_volume_change(
 fn differs(claim: &PersistentVolumeClaim, template: &VolumeClaimSpec) -> bool {
     let Some(spec) = &claim.spec else { return false };
     let modes: Vec<_> = template.access_modes.iter().map(ToString::to_string).collect();
-    template.storage_class_name.is_some() && template.storage_class_name != spec.storage_class_name
-        || spec.access_modes.as_ref().is_some_and(|it| *it != modes)
+
+    let has_other_class = template.storage_class_name.is_some()
+        && template.storage_class_name != spec.storage_class_name;
+    let has_other_modes = spec.access_modes.as_ref().is_some_and(|present| *present != modes);
+    has_other_class
+        || has_other_modes
         || granted_size(claim).and_then(quantity_bytes) > quantity_bytes(&template.size)
 }
 
@@ -67,7 +83,8 @@ fn check_move(seen: &Observed, template: &VolumeClaimSpec) -> Result<(), SpecErr
         let what = "the only voter cannot be replaced for another volume";
         return Err(SpecError::at("spec.storage.replaceMembers", what, "scale to 3 first"));
     }
-    let largest = seen.stores.values().map(|it| it.file_bytes).max().unwrap_or(0);
+
+    let largest = seen.stores.values().map(|store| store.file_bytes).max().unwrap_or(0);
     let needed = 2 * u128::from(largest) + LOG_BYTES;
     if quantity_bytes(&template.size) < Some(needed) {
         let what = format!("{} has no room for the store, a copy of it and the log", template.size);

@@ -38,9 +38,10 @@ impl Announcer {
     pub(crate) fn announce(&mut self, status: &ClusterStatus) -> Vec<ProblemEvent> {
         let present: Vec<_> = status.problems.iter().map(event_of).collect();
         let mut events: Vec<_> =
-            present.iter().filter(|it| !self.told.contains(it)).cloned().collect();
+            present.iter().filter(|event| !self.told.contains(event)).cloned().collect();
         self.told = present;
-        let worst = status.problems.iter().map(|it| it.severity).max();
+
+        let worst = status.problems.iter().map(|problem| problem.severity).max();
         // An obstacle also vanishes while its step is tried again, which does not show that it is gone.
         let is_ready = status.phase == Some(Phase::Ready);
         if is_ready && worst < self.open && worst <= Some(Severity::Warning) {
@@ -60,10 +61,11 @@ impl Announcer {
         now: Timestamp,
     ) -> Option<ProblemEvent> {
         let Some(problem) = problem else {
-            let (reason, note) =
-                (STATUS_WRITTEN.to_owned(), "the status is up to date again".to_owned());
+            let reason = STATUS_WRITTEN.to_owned();
+            let note = "the status is up to date again".to_owned();
             return self.unwritten.take().map(|_| ProblemEvent { is_warning: false, reason, note });
         };
+
         self.unwritten.take_if(|(told, at)| *told != version || now.since(*at) >= REPEAT_MS);
         let is_due = self.unwritten.is_none();
         self.unwritten.get_or_insert((version, now));
@@ -84,7 +86,7 @@ fn event_of(problem: &ProblemView) -> ProblemEvent {
 
 /// A warning may stay for good, so it does not hold back the all-clear for something worse.
 fn all_clear(warnings: &[ProblemView]) -> ProblemEvent {
-    let mut reasons: Vec<_> = warnings.iter().map(|it| it.reason.as_str()).collect();
+    let mut reasons: Vec<_> = warnings.iter().map(|warning| warning.reason.as_str()).collect();
     reasons.dedup();
     let note = if reasons.is_empty() {
         "no problem is left".to_owned()
@@ -117,14 +119,17 @@ mod tests {
             (Hibernated, &[], &[]),
             (Ready, &[], &["AllClear"]),
         ];
+
         let mut announcer = Announcer::default();
         for (turn, (phase, kinds, expected)) in turns.into_iter().enumerate() {
-            let problems =
-                kinds.iter().map(|it| Problem::new(*it, "").render(&Platform::default()));
-            let (phase, problems) = (Some(phase), problems.collect());
+            let problems = kinds
+                .iter()
+                .map(|kind| Problem::new(*kind, "").render(&Platform::default()))
+                .collect();
+            let phase = Some(phase);
             let events =
                 announcer.announce(&ClusterStatus { phase, problems, ..Default::default() });
-            let reasons: Vec<_> = events.iter().map(|it| it.reason.as_str()).collect();
+            let reasons: Vec<_> = events.iter().map(|event| event.reason.as_str()).collect();
             assert_eq!(reasons, expected, "turn {turn}");
         }
     }

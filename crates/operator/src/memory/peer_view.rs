@@ -26,6 +26,7 @@ impl PeerView {
         self.0.retain(|name, (_, at)| {
             readings.contains_key(name) || at.as_ref().is_some_and(is_recent)
         });
+
         for (name, new) in readings {
             let (last, heard_at) = self.0.entry(name.clone()).or_insert((*new, None));
             if new.leader == last.leader && new.received_bytes > last.received_bytes {
@@ -33,6 +34,7 @@ impl PeerView {
             }
             *last = *new;
         }
+
         let heard = self.0.iter().filter(|(_, (_, at))| at.as_ref().is_some_and(is_recent));
         heard.map(|(name, _)| name.clone()).collect()
     }
@@ -46,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_member_counts_as_heard_for_ten_seconds_after_the_counter_of_one_leader_has_grown() {
-        let (node, mut view) = (NodeName("a".to_owned()), PeerView::default());
+        let node = NodeName("a".to_owned());
+        let mut view = PeerView::default();
         for (ms, reading, is_heard) in [
             (0, Some((1, 500)), false),
             (1000, Some((1, 500)), false),

@@ -70,7 +70,7 @@ impl Problems {
 /// cluster is founded then, and no member that serves is stopped.
 pub(crate) fn taken_name_that_pods_need(problems: &Problems) -> Option<String> {
     let needed = [SupportingObject::PeerService, SupportingObject::ServiceAccount];
-    needed.iter().find_map(|it| problems.taken_names.get(it)).map(ToString::to_string)
+    needed.iter().find_map(|object| problems.taken_names.get(object)).map(ToString::to_string)
 }
 
 /// A request for a larger volume that was refused.

@@ -9,10 +9,11 @@ use crate::names::{COMPARE_OPTIONS_ANNOTATION, SYNC_OPTIONS_ANNOTATION};
 pub(crate) fn complete_sync_options(present: &str) -> Option<String> {
     let key = |option: &str| option.split('=').next().unwrap_or_default().trim().to_owned();
     let mut options: Vec<&str> =
-        present.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+        present.split(',').map(str::trim).filter(|option| !option.is_empty()).collect();
     let known = options.len();
+
     for option in ["Prune=false", "Delete=false"] {
-        if options.iter().all(|it| key(it) != key(option)) {
+        if options.iter().all(|other| key(other) != key(option)) {
             options.push(option);
         }
     }
@@ -29,6 +30,7 @@ pub(crate) fn missing_argo_cd_annotations(
     if let Some(options) = complete_sync_options(options) {
         missing.insert(SYNC_OPTIONS_ANNOTATION.to_owned(), options);
     }
+
     if !present.contains_key(COMPARE_OPTIONS_ANNOTATION) {
         missing.insert(COMPARE_OPTIONS_ANNOTATION.to_owned(), "IgnoreExtraneous".to_owned());
     }

@@ -76,22 +76,29 @@ impl Mounts {
         if let Some(claim) = &store.volume_claim {
             self.add_claim("store", STORE_VOLUME_DIR, claim);
         }
-        if let Some((_, _, it)) = store.bucket() {
-            self.add_secret("store-credentials", CREDENTIALS_DIR, it.credentials_secret.as_deref());
-            self.add_secret("store-ca", STORE_CA_DIR, it.ca_secret.as_deref());
+        if let Some((_, _, bucket)) = store.bucket() {
+            self.add_secret(
+                "store-credentials",
+                CREDENTIALS_DIR,
+                bucket.credentials_secret.as_deref(),
+            );
+            self.add_secret("store-ca", STORE_CA_DIR, bucket.ca_secret.as_deref());
         }
     }
 }
 
 fn service_account_of(store: &StoreSpec) -> Option<&String> {
-    store.bucket()?.2.service_account_name.as_ref()
+    let (_, _, bucket) = store.bucket()?;
+    bucket.service_account_name.as_ref()
 }
 
 /// Has the init container of a restore, if the pod spec has one, name fields in its messages and
 /// report its result. The digest leaves this out, so that a new operator does not restart a member in the midst of a restore.
 pub(super) fn with_restore_caller(mut spec: Value) -> Value {
     let containers = spec.get_mut("initContainers").and_then(Value::as_array_mut);
-    for container in containers.into_iter().flatten().filter(|it| it["name"] == RESTORE_CONTAINER) {
+    for container in
+        containers.into_iter().flatten().filter(|container| container["name"] == RESTORE_CONTAINER)
+    {
         let subcommand = container["args"][1].as_str().unwrap_or_default();
         let (name, value) = Caller::new(subcommand, Naming::Kubernetes).to_variable();
         push(&mut container["env"], json!({"name": name, "value": value}));
@@ -107,9 +114,12 @@ impl ObjectBuilder<'_> {
         let template = self.spec().pod_template.clone().unwrap_or_default();
         // The kubelet would replace `$(NAME)` by the value of that variable.
         let escape = |text: &String| text.replace('$', "$$");
-        let mut env: Vec<_> = template.env.iter().map(|it| json!(it)).collect();
+        let mut env: Vec<_> = template.env.iter().map(|variable| json!(variable)).collect();
         env.push(json!({"name": "TMPDIR", "value": SCRATCH_DIR}));
-        env.extend(line.env.iter().map(|(name, it)| json!({"name": name, "value": escape(it)})));
+        env.extend(
+            line.env.iter().map(|(name, value)| json!({"name": name, "value": escape(value)})),
+        );
+
         json!({
             "name": name,
             "image": self.node_image,
@@ -140,12 +150,16 @@ impl ObjectBuilder<'_> {
         mounts.add_secret("root", CERTIFICATE_DIR, root.as_deref());
 
         let file = format!("{ENDPOINTS_DIR}/endpoints");
-        let requested_at =
-            self.object.status.as_ref().and_then(|it| it.rollout.as_ref()?.full_requested_at);
+        let requested_at = self
+            .object
+            .status
+            .as_ref()
+            .and_then(|status| status.rollout.as_ref()?.full_requested_at);
         let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
             .with_full_after(requested_at)
             .with_cluster_name(&self.name_in_backups());
         line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
+
         let mut container = self.store_container(backup, line, &mounts);
         container["ports"] = json!([{"name": "state", "containerPort": STATE_PORT}]);
         container["livenessProbe"] = json!({
@@ -212,6 +226,7 @@ impl ObjectBuilder<'_> {
             });
             push(&mut tolerations, toleration);
         }
+
         let account = service_account_of(&backup.store).cloned();
         let spec = json!({
             "restartPolicy": restart_policy,
@@ -226,6 +241,7 @@ impl ObjectBuilder<'_> {
             "containers": [container],
             "volumes": mounts.volumes,
         });
+
         let mut metadata = self.metadata("");
         // Workload identities, network policies and service meshes select pods by these.
         for (kind, entries) in [("labels", template.labels), ("annotations", template.annotations)]
@@ -234,6 +250,7 @@ impl ObjectBuilder<'_> {
                 metadata[kind][key] = json!(value);
             }
         }
+
         metadata["name"] = Value::Null;
         // A pod on a lost machine keeps its name, so each one gets another.
         metadata["generateName"] = json!(format!("{}-{name}-", self.names.cluster));
@@ -248,16 +265,22 @@ impl ObjectBuilder<'_> {
     /// founded from one.
     pub(crate) fn snapshot_origin(&self) -> Option<SnapshotOrigin> {
         let status = self.object.status.as_ref()?;
-        status.founding.as_ref().filter(|it| it.cluster.is_none() && it.is_restore())?;
+        let founding = status.founding.as_ref()?;
+        if founding.cluster.is_some() || !founding.is_restore() {
+            return None;
+        }
+
         let declared = || Some(SnapshotOrigin::Backup(Box::new(self.spec().restore.clone()?)));
-        status.recovery.as_ref().map(|it| it.origin.clone()).or_else(declared)
+        status.recovery.as_ref().map(|recovery| recovery.origin.clone()).or_else(declared)
     }
 
     /// Adds to a member's pod what a founding from a snapshot needs. The digest covers this, so the
     /// pod is replaced by an ordinary one once the other members have joined.
     pub(crate) fn with_restore(&self, mut spec: Value) -> Value {
         let Some(origin) = self.snapshot_origin() else { return spec };
-        let (file, mut mounts) = (format!("{SCRATCH_DIR}/snapshot.db"), Mounts::with_scratch());
+
+        let file = format!("{SCRATCH_DIR}/snapshot.db");
+        let mut mounts = Mounts::with_scratch();
         let member = &mut spec["containers"][0];
         let is_upstream = self.spec().engine() == Engine::Etcd;
         let container = match &origin {
@@ -273,7 +296,8 @@ impl ObjectBuilder<'_> {
             }
             SnapshotOrigin::Data { location, bump_revision, salvage } => {
                 mounts.add_claim("former", FORMER_HOME, location);
-                let (data, etcd) = (format!("{FORMER_HOME}/data"), is_upstream.then_some("etcd"));
+                let data = format!("{FORMER_HOME}/data");
+                let etcd = is_upstream.then_some("etcd");
                 let line = CommandLine::extract(&data, etcd, *bump_revision, *salvage, &file)
                     .packed_if(!is_upstream);
                 let mut container = self.command_container(RESTORE_CONTAINER, &line, &mounts);
@@ -281,16 +305,19 @@ impl ObjectBuilder<'_> {
                 container["image"] = member["image"].clone();
                 container["command"] = member["command"].clone();
                 let shared = member["volumeMounts"].as_array().into_iter().flatten();
-                for mount in shared.filter(|it| it["name"] != "data") {
+                for mount in shared.filter(|mount| mount["name"] != "data") {
                     push(&mut container["volumeMounts"], mount.clone());
                 }
                 container
             }
         };
+
         push(&mut member["args"], json!(format!("--restore-from={file}")));
         push(&mut member["volumeMounts"], mounts.mounts[0].clone());
         push(&mut spec["initContainers"], container);
-        mounts.volumes.into_iter().for_each(|it| push(&mut spec["volumes"], it));
+        for volume in mounts.volumes {
+            push(&mut spec["volumes"], volume);
+        }
         if let SnapshotOrigin::Backup(restore) = &origin
             && let Some(account) = service_account_of(&restore.from.store)
         {
@@ -326,6 +353,7 @@ mod tests {
             spec: &object.spec,
             node_image: "quorate:dev",
         };
+
         let pod =
             json!(builder.backup_pod(object.spec.backup.as_ref().unwrap(), false, "").unwrap());
         assert_eq!(pod["metadata"]["labels"][label], "true");

@@ -125,6 +125,7 @@ impl ObjectBuilder<'_> {
             json!({"name": "state", "port": STATE_PORT, "protocol": "TCP"}),
         ];
         ports.extend(self.client_service_ports());
+
         to_object(
             "Service",
             json!({
@@ -148,6 +149,7 @@ impl ObjectBuilder<'_> {
         for (key, value) in service.annotations {
             metadata["annotations"][key] = json!(value);
         }
+
         to_object(
             "Service",
             json!({
@@ -217,22 +219,25 @@ impl ObjectBuilder<'_> {
     ) -> Result<Option<PersistentVolumeClaim>, BuildError> {
         let Some(name) = &place.volume else { return Ok(None) };
         let Storage::Volume(claim) = self.spec().storage() else { return Ok(None) };
-        let nodes = founding.map(|f| json!(f.nodes).to_string());
+
+        let nodes = founding.map(|founding| json!(founding.nodes).to_string());
         let mut labels = self.labels();
         labels.insert(NODE_LABEL.to_owned(), node.0.clone());
+
         let mut annotations = self.spec().inherited_metadata().annotations;
         annotations.extend(missing_argo_cd_annotations(&annotations));
         let mut annotations = json!(annotations);
-        let tls = self.object.status.as_ref().and_then(|it| it.tls.as_ref());
+        let tls = self.object.status.as_ref().and_then(|status| status.tls.as_ref());
         for (key, value) in [
-            (STAGE_ANNOTATION, json!(tls.map(|it| json!(it.stage).to_string()))),
+            (STAGE_ANNOTATION, json!(tls.map(|tls| json!(tls.stage).to_string()))),
             (PLACE_ANNOTATION, json!(place.pod)),
             (TOKEN_ANNOTATION, json!(token)),
-            (FOUNDING_ID_ANNOTATION, json!(founding.map(|f| f.id.to_string()))),
+            (FOUNDING_ID_ANNOTATION, json!(founding.map(|founding| founding.id.to_string()))),
             (FOUNDING_NODES_ANNOTATION, json!(nodes)),
         ] {
             annotations[key] = value;
         }
+
         to_object(
             "PersistentVolumeClaim",
             json!({
@@ -279,6 +284,7 @@ impl ObjectBuilder<'_> {
             .map(|(flag, value)| (render::env_name(&flag), value))
             .collect();
         let name = format!("{}-{}", place.pod, hex_digest(&json!(data)));
+
         to_object(
             "ConfigMap",
             json!({

@@ -103,13 +103,16 @@ pub(crate) fn complete_client_secret(cluster: &Cluster, bundle: &BundleName, sec
     if matches!(bundle, BundleName::Ca | BundleName::Members) {
         return;
     }
+
     let port = client_ports(&cluster.object.spec).first().copied().unwrap_or_default();
     let address = [
         (ENDPOINTS_KEY, cluster.names.client_url(&cluster.object.spec, true)),
         (HOST_KEY, cluster.names.client_host()),
         (PORT_KEY, port.to_string()),
     ];
-    secret.data = Some(address.map(|(key, it)| (key.to_owned(), ByteString(it.into()))).into());
+    secret.data =
+        Some(address.map(|(key, value)| (key.to_owned(), ByteString(value.into()))).into());
+
     let user = match bundle {
         BundleName::Client => None,
         BundleName::User(user) => Some(user),
@@ -117,7 +120,7 @@ pub(crate) fn complete_client_secret(cluster: &Cluster, bundle: &BundleName, sec
         BundleName::Ca | BundleName::Members | BundleName::Root => return,
     };
     let mut entries = cluster.object.spec.client_secrets.iter();
-    let Some(entry) = entries.find(|it| it.user.as_ref() == user) else { return };
+    let Some(entry) = entries.find(|entry| entry.user.as_ref() == user) else { return };
     secret.labels_mut().extend(entry.labels.clone());
     // An empty map would differ from what the API server returns.
     if !entry.annotations.is_empty() {
@@ -147,16 +150,18 @@ fn certificate_spec(
     hosts: BTreeSet<String>,
 ) -> Value {
     let (addresses, mut hosts): (Vec<_>, Vec<_>) =
-        hosts.into_iter().partition(|it| it.parse::<IpAddr>().is_ok());
+        hosts.into_iter().partition(|host| host.parse::<IpAddr>().is_ok());
     let common_name = purpose.common_name().or(issuer.common_name.as_deref());
     if *purpose == Purpose::Client && common_name.is_none() {
         // cert-manager demands a common name or an alternative name.
         hosts.push("client.quorate.invalid".to_owned());
     }
+
     let mut usages = vec!["digital signature", "client auth"];
     usages.extend(purpose.is_for_port().then_some("server auth"));
     let (algorithm, bits) = issuer.key_type.unwrap_or_default().algorithm_and_bits();
     let unless_empty = |list: Vec<String>| (!list.is_empty()).then_some(list);
+
     json!({
         "secretName": secret,
         "issuerRef": {"name": issuer.name, "kind": issuer.kind, "group": issuer.group},
@@ -203,12 +208,15 @@ mod tests {
             for name in ["tls.crt", "tls.key"] {
                 assert_eq!(files.0[name].matches("-----BEGIN").count(), 1, "{name}");
             }
+
             let pair = [&*files.0["tls.key"], &files.0["tls.crt"]].concat();
             let pair = Bundle([(AUTHORITY_FILE.to_owned(), pair)].into());
             assert_eq!(Authority::read(&pair).unwrap().fingerprint(), authority.fingerprint());
             assert_eq!(secret_files(&BundleName::Ca, &files), files, "it would be written again");
-            (stored, former) = (files, Some(authority));
+            stored = files;
+            former = Some(authority);
         }
+
         stored.add_file(AUTHORITY_FILE, b"damaged");
         assert_eq!(secret_files(&BundleName::Ca, &stored), stored);
     }
@@ -224,6 +232,7 @@ mod tests {
             complete_client_secret(&cluster, bundle, &mut secret);
             secret
         };
+
         for bundle in [BundleName::Client, BundleName::Root, BundleName::User("app".to_owned())] {
             let secret = completed(&bundle);
             assert_eq!(secret.labels().contains_key("copy"), bundle == BundleName::Client);

@@ -23,11 +23,13 @@ pub(crate) fn network_policy(
             "podSelector": {"matchLabels": {"app.kubernetes.io/name": "quorate-operator"}},
         },
     ]);
+
     let clients =
         if spec.clients.is_empty() { json!([{"podSelector": {}}]) } else { json!(spec.clients) };
     let ports =
         client_ports(&cluster.object.spec).into_iter().chain([metrics_port(&cluster.object.spec)]);
-    let ports: Vec<_> = ports.map(|it| json!({"port": it, "protocol": "TCP"})).collect();
+    let ports: Vec<_> = ports.map(|port| json!({"port": port, "protocol": "TCP"})).collect();
+
     let spec = json!({
         "podSelector": {"matchLabels": {CLUSTER_LABEL: label}},
         "policyTypes": ["Ingress"],

@@ -55,8 +55,10 @@ pub(crate) fn removal_of_inherited(
     if !is_privileged(&cluster.object.spec, bundle) {
         return None;
     }
+
     let inherited = json!(cluster.object.spec.inherited_metadata());
-    let (wanted_metadata, live_metadata) = (json!(wanted.metadata), json!(live.metadata));
+    let wanted_metadata = json!(wanted.metadata);
+    let live_metadata = json!(live.metadata);
 
     let mut patch = Map::new();
     for field in INHERITED_FIELDS {
@@ -72,7 +74,8 @@ pub(crate) fn removal_of_inherited(
             patch.insert(field.to_owned(), nulls.into());
         }
     }
-    (!patch.is_empty()).then(|| patch.into())
+
+    if patch.is_empty() { None } else { Some(patch.into()) }
 }
 
 /// The labels or annotations that the API server attributes to the writer of the cluster's own label.

@@ -69,12 +69,13 @@ fn with_canonical_quantities(mut spec: Value) -> Value {
             *quantity = text.into();
         }
     };
+
     for list in ["containers", "initContainers", "volumes"] {
         for item in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             item.pointer_mut("/emptyDir/sizeLimit").into_iter().for_each(respell);
             for path in ["/resources/requests", "/resources/limits"] {
                 let quantities = item.pointer_mut(path).and_then(Value::as_object_mut);
-                quantities.into_iter().flat_map(|it| it.values_mut()).for_each(respell);
+                quantities.into_iter().flat_map(|amounts| amounts.values_mut()).for_each(respell);
             }
         }
     }
@@ -98,6 +99,7 @@ impl ObjectBuilder<'_> {
         if config.client_tls_mode() != TlsMode::Required {
             lasting.extra.remove("listen-metrics-urls");
         }
+
         let spec = with_first_release_values(self.pod_spec("", "", None, PodStart::default()));
         hex_digest(&json!([lasting.settings(), with_canonical_quantities(spec)]))
     }
@@ -121,6 +123,7 @@ impl ObjectBuilder<'_> {
         // pod again, and clients are sent only to pods with the label of a voter.
         let role = if start.is_learner { "learner" } else { "voter" };
         labels.insert(ROLE_LABEL.to_owned(), role.to_owned());
+
         let mut annotations = inherited.annotations;
         annotations.extend(template.annotations);
         annotations.insert(DIGEST_ANNOTATION.to_owned(), self.pod_digest(config));
@@ -134,6 +137,7 @@ impl ObjectBuilder<'_> {
         if start.is_first {
             annotations.insert(FIRST_START_ANNOTATION.to_owned(), "true".to_owned());
         }
+
         let volume = place.volume.as_deref();
         let spec = with_restore_caller(self.pod_spec(&place.pod, config_map, volume, start));
         let mut spec = self.with_zone_preference(spec);
@@ -145,6 +149,7 @@ impl ObjectBuilder<'_> {
             let term = json!({"weight": 100, "preference": {"matchFields": [name]}});
             push(&mut spec["affinity"]["nodeAffinity"][PREFERRED], term);
         }
+
         to_object(
             "Pod",
             json!({
@@ -164,10 +169,9 @@ impl ObjectBuilder<'_> {
     /// Adds to a pod spec that members should run in different zones, unless the user places them.
     /// The digest leaves this out, because a restart would not move a member away from its volume.
     pub(crate) fn with_zone_preference(&self, mut spec: Value) -> Value {
-        let is_placed_by_user =
-            self.spec().pod_template.as_ref().is_some_and(|it| {
-                it.affinity.is_some() || !it.topology_spread_constraints.is_empty()
-            });
+        let is_placed_by_user = self.spec().pod_template.as_ref().is_some_and(|template| {
+            template.affinity.is_some() || !template.topology_spread_constraints.is_empty()
+        });
         if !is_placed_by_user {
             let term = self.anti_affinity_term("topology.kubernetes.io/zone", ZONE_WEIGHT);
             push(&mut spec["affinity"]["podAntiAffinity"][PREFERRED], term);
@@ -203,7 +207,8 @@ impl ObjectBuilder<'_> {
             push(&mut spec["containers"][0]["volumeMounts"], mount);
         }
         if config.client_tls_mode() == TlsMode::Required {
-            let (container, port) = (&mut spec["containers"][0], metrics_port(self.spec()));
+            let container = &mut spec["containers"][0];
+            let port = metrics_port(self.spec());
             push(&mut container["ports"], json!({"name": "metrics", "containerPort": port}));
             container["readinessProbe"]["httpGet"]["port"] = json!(port);
         }
@@ -227,6 +232,7 @@ impl ObjectBuilder<'_> {
             };
             json!({"name": "data", "emptyDir": {"sizeLimit": limit}})
         };
+
         let is_upstream = self.spec().engine() == Engine::Etcd;
         let mut volumes = vec![data];
         let mut init = Vec::new();
@@ -248,8 +254,11 @@ impl ObjectBuilder<'_> {
             }));
         }
         volumes.extend(template.volumes);
+
         let mut containers = vec![self.container(config_map, start)];
-        if let Some(name) = self.object.standby_in_force().and_then(|it| it.credentials_secret) {
+        if let Some(name) =
+            self.object.standby_in_force().and_then(|standby| standby.credentials_secret)
+        {
             // A member has to start even if the Secret was deleted together with the source.
             let secret = json!({"secretName": name, "defaultMode": 0o440, "optional": true});
             volumes.push(json!({"name": "standby-source", "secret": secret}));
@@ -262,6 +271,7 @@ impl ObjectBuilder<'_> {
             }
             containers.push(sidecar);
         }
+
         self.with_restore(json!({
             "restartPolicy": "Always",
             "hostname": pod,
@@ -285,19 +295,24 @@ impl ObjectBuilder<'_> {
     }
 
     pub(crate) fn service_account_name(&self) -> String {
-        let named =
-            self.spec().pod_template.as_ref().and_then(|it| it.service_account_name.clone());
+        let named = self
+            .spec()
+            .pod_template
+            .as_ref()
+            .and_then(|template| template.service_account_name.clone());
         named.unwrap_or_else(|| self.names.service_account())
     }
 
     pub(crate) fn pod_security_context(&self) -> Value {
         let template = self.spec().pod_template.as_ref();
-        let security = template.and_then(|it| it.security_context.clone()).unwrap_or_default();
+        let security =
+            template.and_then(|template| template.security_context.clone()).unwrap_or_default();
         let or_default = |given: Option<u64>, default: Option<u64>| {
             given.or(default.filter(|_| security.default_ids != Some(false)))
         };
         let user = or_default(security.run_as_user, Some(DEFAULT_USER_ID));
         let group = or_default(security.run_as_group, user);
+
         json!({
             "runAsNonRoot": true,
             "runAsUser": user,
@@ -334,6 +349,7 @@ impl ObjectBuilder<'_> {
         } else {
             ("/quorate", spec.image.as_deref().unwrap_or(self.node_image))
         };
+
         let mut args = vec![
             "node".to_owned(),
             format!("--node-home={NODE_HOME}"),
@@ -349,6 +365,7 @@ impl ObjectBuilder<'_> {
         if is_upstream {
             args.push("--exec=etcd".to_owned());
         }
+
         let client = client_ports(spec).first().copied().unwrap_or_default();
         let mut ports: Vec<_> = client_ports(spec)
             .into_iter()
@@ -360,6 +377,7 @@ impl ObjectBuilder<'_> {
             .collect();
         ports.push(json!({"name": "peer", "containerPort": peer_port(spec)}));
         ports.push(json!({"name": "state", "containerPort": STATE_PORT}));
+
         // A restarted container reads this variable again. It learns from it which member has run
         // in the pod, even if its volume was emptied.
         let has_run = format!("metadata.annotations['{MEMBER_ID_ANNOTATION}']");
@@ -367,7 +385,8 @@ impl ObjectBuilder<'_> {
             "name": "QUORATE_HAS_RUN",
             "valueFrom": {"fieldRef": {"fieldPath": has_run}},
         })];
-        env.extend(template.env.into_iter().map(|it| json!(it)));
+        env.extend(template.env.into_iter().map(|variable| json!(variable)));
+
         let mut mounts = vec![json!({"name": "data", "mountPath": NODE_HOME})];
         if is_upstream {
             mounts.push(
@@ -375,6 +394,7 @@ impl ObjectBuilder<'_> {
             );
         }
         mounts.extend(template.volume_mounts);
+
         // A probe that fails without a quorum must not restart a member, because the member would
         // start again without a quorum and could never help to restore it.
         let liveness = json!({"path": "/livez", "port": "state"});
@@ -447,6 +467,7 @@ mod tests {
             "status": status,
         }))
         .expect("a cluster");
+
         let names = ObjectNames { cluster: "orders".to_owned(), namespace: "databases".to_owned() };
         let file = object.to_cluster_file();
         let at = |node: NodeName| {
@@ -456,6 +477,7 @@ mod tests {
         let places = file.node_names().into_iter().map(at).collect();
         let mut wanted = file.resolve_on_kubernetes(&places).expect("it can be followed");
         wanted.follow_standby_record(object.standby_record());
+
         let builder = ObjectBuilder {
             names: &names,
             object: &object,
@@ -503,6 +525,7 @@ mod tests {
         });
         let upstream =
             json!({"replicas": 3, "engine": "Etcd", "image": "registry.example/etcd:v3.6.8"});
+
         let cases = [
             ("be192ced", json!({"replicas": 3})),
             ("b97dcdda", json!({"replicas": 1, "storage": {"emptyDir": {"sizeLimit": "1Gi"}}})),
@@ -512,6 +535,7 @@ mod tests {
         for (released, spec) in &cases {
             assert_eq!(digest_of(spec), *released, "{spec}");
         }
+
         // A change by a user has to change the digest.
         for (path, value) in [
             ("/image", json!("registry.example/quorate:2")),
@@ -524,6 +548,7 @@ mod tests {
             *changed.pointer_mut(path).expect("a field") = value;
             assert_ne!(digest_of(&changed), cases[3].0, "{path}");
         }
+
         // The same sizes in another spelling are no change.
         let mut respelled = production;
         respelled["resources"]["limits"]["memory"] = json!("4096Mi");

@@ -33,6 +33,7 @@ impl ObjectBuilder<'_> {
         let mut member_labels = labels.clone();
         member_labels.extend(self.names.labels());
         member_labels.insert(ROLE_LABEL.to_owned(), "learner".to_owned());
+
         let stand_in = NodeName(format!("{node}-next"));
         for (key, value) in [
             ("app.kubernetes.io/name", "quorate-trial"),
@@ -62,11 +63,16 @@ impl ObjectBuilder<'_> {
             }
             ignore_node(constraint, node);
         }
+
         // The spec's affinity has no schema, so its form is checked before it is changed.
         to_object::<Pod>("Pod", json!({"spec": spec}))?;
         let apart = &mut spec["affinity"]["podAntiAffinity"];
-        items(&mut apart[REQUIRED]).for_each(|it| ignore_node(it, node));
-        items(&mut apart[PREFERRED]).for_each(|it| ignore_node(&mut it["podAffinityTerm"], node));
+        for term in items(&mut apart[REQUIRED]) {
+            ignore_node(term, node);
+        }
+        for weighted in items(&mut apart[PREFERRED]) {
+            ignore_node(&mut weighted["podAffinityTerm"], node);
+        }
         let former = json!({
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": {NODE_LABEL: node}},
@@ -86,12 +92,12 @@ impl ObjectBuilder<'_> {
 }
 
 fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
-    list.as_array_mut().into_iter().flatten().filter(|it| it.is_object())
+    list.as_array_mut().into_iter().flatten().filter(|item| item.is_object())
 }
 
 /// Keeps a scheduling rule from counting the pod of a node. A rule without a selector counts none.
 fn ignore_node(rule: &mut Value, node: &NodeName) {
-    if let Some(selector) = rule.get_mut("labelSelector").filter(|it| it.is_object()) {
+    if let Some(selector) = rule.get_mut("labelSelector").filter(|selector| selector.is_object()) {
         let others = json!({"key": NODE_LABEL, "operator": "NotIn", "values": [node]});
         push(&mut selector["matchExpressions"], others);
     }
@@ -99,7 +105,9 @@ fn ignore_node(rule: &mut Value, node: &NodeName) {
 
 fn selects(selector: &Value, labels: &BTreeMap<String, String>) -> bool {
     let selector = serde_json::from_value::<LabelSelector>(selector.clone()).ok();
-    selector.and_then(|it| Selector::try_from(it).ok()).is_some_and(|it| it.matches(labels))
+    selector
+        .and_then(|selector| Selector::try_from(selector).ok())
+        .is_some_and(|selector| selector.matches(labels))
 }
 
 #[cfg(test)]
@@ -115,15 +123,17 @@ mod tests {
         let Paper { mut cluster, wanted, .. } = Paper::new(3);
         cluster.object.spec.pod_template = serde_json::from_value(template.clone()).unwrap();
         cluster.object.metadata.uid = Some("uid".to_owned());
-        let (builder, node) = (ObjectBuilder::of(&cluster), node(1));
+        let builder = ObjectBuilder::of(&cluster);
+        let node = node(1);
         let config = node_config(&wanted, &[], &node, "");
         let member = builder.pod(&node, &NodePlace::default(), &config, "", PodStart::default());
         let next = serde_json::from_value(json!({"pod": "c-1-next"})).unwrap();
+
         [member, builder.trial_pod(&node, &next)].map(|pod| {
             let mut pod = json!(pod.unwrap());
             let terms = items(&mut pod["spec"]["affinity"]["podAntiAffinity"][PREFERRED]);
-            let mut terms = terms.map(|it| it["podAffinityTerm"].take());
-            terms.find(|it| it["topologyKey"] == "topology.kubernetes.io/zone")
+            let mut terms = terms.map(|term| term["podAffinityTerm"].take());
+            terms.find(|term| term["topologyKey"] == "topology.kubernetes.io/zone")
         })
     }
 

@@ -51,9 +51,10 @@ pub(crate) fn build_observation(
         .unreachable
         .iter()
         .chain(&heard)
-        .map(|it| (it.clone(), earlier.get(it).copied().unwrap_or(now)))
+        .map(|node| (node.clone(), earlier.get(node).copied().unwrap_or(now)))
         .collect();
     note_unstarted_pods(cluster, memory, wanted, raw);
+
     let names: BTreeSet<NodeName> =
         wanted.nodes.keys().chain(cluster.status().places.keys()).cloned().collect();
     let mut nodes = BTreeMap::new();
@@ -69,25 +70,28 @@ pub(crate) fn build_observation(
             }
             process => process,
         };
+
         let status = raw.statuses.get(&name).filter(|_| !is_draft);
         let health =
             memory.times.history.assess_health(&name, &process, status, &raw.statuses, now);
         let unreachable_since = memory.times.unreachable.get(&name);
         if raw.dwell_exempt.contains(&name)
-            || unreachable_since.is_some_and(|it| now.since(*it) >= MACHINE_LOSS_MS)
+            || unreachable_since.is_some_and(|since| now.since(*since) >= MACHINE_LOSS_MS)
         {
             memory.times.history.restart_unhealthy_time(&name, now);
         }
+
         let quorum_answers = raw.members.known().is_some();
         let report = raw.reports.get(&name).filter(|_| !is_draft);
         // At the founding barrier a node reads only the answers of its peers, so what it reads
         // is no progress.
-        let reads = report.filter(|it| it.phase != NodePhase::Barrier);
-        let read = reads.map_or(0, |it| it.read_mib);
+        let reads = report.filter(|report| report.phase != NodePhase::Barrier);
+        let read = reads.map_or(0, |report| report.read_mib);
         let mut since =
             memory.times.history.record_node(&name, &process, read, health, quorum_answers, now);
         let reached = record_founding_stage(cluster, &mut memory.times, &name, &place, raw);
         since.process = reached.filter(|_| process == Process::Preparing).unwrap_or(since.process);
+
         let seen = build_observed_node(
             cluster,
             memory,
@@ -99,6 +103,7 @@ pub(crate) fn build_observation(
         );
         nodes.insert(name, seen);
     }
+
     memory.problems.update_blocked_node = if is_only_copy_in_pod(cluster) {
         let mut places = cluster.status().places.iter();
         let outdated =
@@ -108,14 +113,20 @@ pub(crate) fn build_observation(
         None
     };
     detect_other_operator(cluster, memory, raw);
+
     let record = record_for_planner(cluster, raw);
-    let volumes =
-        raw.reports.iter().filter_map(|(node, it)| Some((node.clone(), it.volume?))).collect();
-    let tls = raw.reports.values().filter_map(|it| it.tls.as_ref()).collect();
-    let (members, statuses) = (raw.members.clone(), &raw.statuses);
+    let volumes = raw
+        .reports
+        .iter()
+        .filter_map(|(node, report)| Some((node.clone(), report.volume?)))
+        .collect();
+    let tls = raw.reports.values().filter_map(|report| report.tls.as_ref()).collect();
+    let members = raw.members.clone();
+    let statuses = &raw.statuses;
     let rollout = read_rollout(cluster, memory, wanted, &nodes, raw);
     let readings = Readings { now, record, members, nodes, statuses, volumes, tls, rollout };
     let seen = memory.times.history.conclude(wanted, readings);
+
     let can_commit = seen.members.known().is_some() && !seen.is_stalled_below_quorum();
     memory.times.availability.record(can_commit, now);
     if seen.members.known().is_some() {
@@ -152,16 +163,19 @@ fn node_process(
     pod_state: &PodState,
     raw: &RawObservation,
 ) -> Process {
-    let is_volume_lost = place.volume.as_ref().is_some_and(|v| raw.usable_claim(v).is_none());
+    let is_volume_lost =
+        place.volume.as_ref().is_some_and(|volume| raw.usable_claim(volume).is_none());
     let is_waiting = pod_state.process == Process::Preparing
         && raw.pods.get(&place.pod).is_some_and(interpret::is_unschedulable);
     let is_place_occupied =
         raw.pods.contains_key(&place.pod) && is_member_removed(cluster, place, raw);
+
     // The machine with the volume no longer exists, so the pod does not run, whatever its
     // status says.
     if is_volume_unreachable(place, raw) {
         return Process::Stopped;
     }
+
     let pod = raw.pods.get(&place.pod);
     if !raw.reports.contains_key(name)
         && pod.is_some_and(|pod| is_termination_overdue(pod, raw.now))
@@ -174,6 +188,7 @@ fn node_process(
             Process::Running { supervised: true }
         };
     }
+
     match &pod_state.process {
         Process::Stopped if is_place_occupied => Process::Preparing,
         Process::Preparing if is_volume_lost && is_waiting && !is_place_occupied => {
@@ -197,7 +212,7 @@ fn waits_in_vain(
         interpret::is_unschedulable(pod)
             || interpret::lacks_image(pod) && interpret::age_ms(pod, raw.now) > CONTAINER_OVERDUE_MS
     };
-    cluster.status().founding.as_ref().is_some_and(|it| it.cluster.is_some())
+    cluster.status().founding.as_ref().is_some_and(|founding| founding.cluster.is_some())
         && !raw.reports.contains_key(name)
         && raw.pods.get(&place.pod).is_some_and(is_stuck)
         && !is_member_removed(cluster, place, raw)
@@ -216,34 +231,40 @@ fn build_observed_node(
     let is_draft = cluster.draft_places.contains_key(name);
     let report = raw.reports.get(name).filter(|_| !is_draft);
     let is_running = matches!(process, Process::Running { .. });
-    let volume_lost = place.volume.as_ref().is_some_and(|v| raw.usable_claim(v).is_none());
+    let volume_lost =
+        place.volume.as_ref().is_some_and(|volume| raw.usable_claim(volume).is_none());
+    let unreachable_since =
+        if is_running && !is_draft { memory.times.unreachable.get(name).copied() } else { None };
+
     let exit = match &process {
         Process::Stopped | Process::Running { .. } => pod_state.exit.clone(),
         Process::Preparing | Process::Unknown(_) => None,
     };
     let exit =
-        exit.map(|it| memory.times.history.with_steady_time(name, it, raw.now, raw.steady_now));
+        exit.map(|exit| memory.times.history.with_steady_time(name, exit, raw.now, raw.steady_now));
+
     ObservedNode {
         process_since: since.process,
         unhealthy_since: since.unhealthy,
-        stamp: node_stamp(cluster, name, place, report.and_then(|w| w.stamp.clone()), raw),
+        stamp: node_stamp(
+            cluster,
+            name,
+            place,
+            report.and_then(|report| report.stamp.clone()),
+            raw,
+        ),
         // This is not needed for pods, because the kubelet restarts a node that has agreed to a
         // founding.
         promised: None,
         disk: node_disk(cluster, name, place, &process, pod_state, raw),
-        data_gone: is_running && (volume_lost || report.is_some_and(|w| w.data_gone)),
-        etcd: report.filter(|_| is_running).and_then(|it| it.etcd).unwrap_or_default(),
+        data_gone: is_running && (volume_lost || report.is_some_and(|report| report.data_gone)),
+        etcd: report.filter(|_| is_running).and_then(|report| report.etcd).unwrap_or_default(),
         peer_url: place.started.then(|| cluster.addresses_of(name, place).peer_url),
         outdated: !is_draft
             && should_restart_outdated_pod(cluster, memory, wanted, name, place, is_running, raw),
         on_trial: is_on_trial(place, raw),
         engine_refusal: None,
-        unreachable_since: memory
-            .times
-            .unreachable
-            .get(name)
-            .copied()
-            .filter(|_| is_running && !is_draft),
+        unreachable_since,
         awaits_machine: process == Process::Preparing
             && raw.pods.get(&place.pod).is_some_and(interpret::is_unschedulable),
         exit,
@@ -263,7 +284,8 @@ fn node_stamp(
     raw: &RawObservation,
 ) -> Option<DataOwner> {
     let recorded = || interpret::volume_data_owner(raw.claims.get(place.volume.as_ref()?)?);
-    let is_founded = cluster.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
+    let is_founded =
+        cluster.status().founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
     let former = || cluster.status().places.get(name).and_then(|old| data_owner_of(cluster, old));
     let started = || if place.started { data_owner_of(cluster, place) } else { former() };
     report.or_else(recorded).or_else(|| started().filter(|_| is_founded))
@@ -288,32 +310,38 @@ fn node_disk(
     raw: &RawObservation,
 ) -> Disk {
     let report = raw.reports.get(name).filter(|_| !cluster.draft_places.contains_key(name));
-    let claim = place.volume.as_ref().and_then(|v| raw.usable_claim(v));
+    let claim = place.volume.as_ref().and_then(|volume| raw.usable_claim(volume));
     let recorded = claim.and_then(interpret::volume_data_owner);
-    let founded = cluster.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
+    let founded =
+        cluster.status().founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
+
     match process {
         Process::Running { .. } => {
-            let stamp =
-                report.and_then(|w| w.stamp.clone()).or_else(|| data_owner_of(cluster, place));
+            let stamp = report
+                .and_then(|report| report.stamp.clone())
+                .or_else(|| data_owner_of(cluster, place));
             stamp.map_or_else(
                 || Disk::Unknown(format!("{} does not say whose data it has", place.pod)),
                 Disk::Holds,
             )
         }
-        Process::Preparing if report.is_some_and(|w| w.phase == NodePhase::Barrier) => Disk::Empty,
+        Process::Preparing if report.is_some_and(|report| report.phase == NodePhase::Barrier) => {
+            Disk::Empty
+        }
         Process::Preparing if !founded => recorded.map_or(Disk::Empty, Disk::Holds),
         Process::Preparing => {
             expected_data_owner(cluster, place, recorded, raw).map_or(Disk::Empty, Disk::Holds)
         }
         Process::Unknown(why) => Disk::Unknown(why.clone()),
         Process::Stopped => {
-            let reported = pod_state.last_report.as_ref().and_then(|w| w.disk.clone());
+            let reported = pod_state.last_report.as_ref().and_then(|report| report.disk.clone());
             if let Some(disk) = reported.filter(|disk| founded || *disk != Disk::Empty) {
                 return disk;
             }
             if cluster.is_founding_given_up() {
                 return recorded.map_or(Disk::Empty, Disk::Holds);
             }
+
             // Until the cluster is known to be founded, a missing volume may simply not have
             // been created yet. Its node is then started and waits at the founding barrier,
             // where it exits if another node holds data.
@@ -323,9 +351,10 @@ fn node_disk(
                     // Data that is stored in the pod itself is deleted with the pod.
                     None => !raw.pods.contains_key(&place.pod),
                 };
-            let owner =
-                expected_data_owner(cluster, place, recorded, raw).filter(|_| !is_data_gone);
-            owner.map_or(Disk::Empty, Disk::Holds)
+            if is_data_gone {
+                return Disk::Empty;
+            }
+            expected_data_owner(cluster, place, recorded, raw).map_or(Disk::Empty, Disk::Holds)
         }
     }
 }
@@ -341,10 +370,14 @@ fn expected_data_owner(
     if let Some(recorded) = recorded {
         return Some(recorded);
     }
-    let owner = data_owner_of(cluster, place).filter(|_| place.started)?;
+    if !place.started {
+        return None;
+    }
+
+    let owner = data_owner_of(cluster, place)?;
     let Some(list) = raw.members.known() else { return Some(owner) };
-    let entry = list.members.iter().find(|m| m.id == owner.member);
-    entry.is_none_or(quorate_cluster::Member::is_started).then_some(owner)
+    let entry = list.members.iter().find(|member| member.id == owner.member);
+    if entry.is_none_or(quorate_cluster::Member::is_started) { Some(owner) } else { None }
 }
 
 /// Whether the planner should restart the node because its pod is outdated. A running pod is
@@ -361,10 +394,13 @@ fn should_restart_outdated_pod(
     let on_delete = cluster.object.spec.update_strategy() == UpdateStrategy::OnDelete;
     let must_stay = is_running
         && (on_delete || is_only_copy_in_pod(cluster) || is_volume_being_deleted(place, raw));
-    let tls = raw.reports.get(name).and_then(|it| it.tls.as_ref()).filter(|_| is_running);
-    let etcd = raw.reports.get(name).and_then(|it| it.etcd).filter(|_| is_running);
-    let needs_restart = tls.is_some_and(|it| it.needs_restart(&memory.tls.certificates.cas))
-        || etcd.is_some_and(|it| it.needs_restart(wanted));
+
+    let report = if is_running { raw.reports.get(name) } else { None };
+    let tls = report.and_then(|report| report.tls.as_ref());
+    let etcd = report.and_then(|report| report.etcd);
+    let needs_restart = tls.is_some_and(|tls| tls.needs_restart(&memory.tls.certificates.cas))
+        || etcd.is_some_and(|etcd| etcd.needs_restart(wanted));
+
     !must_stay
         && (needs_restart || is_pod_outdated(cluster, wanted, name, place, raw))
         && !is_left_to_other_operator(cluster, memory, place, raw)

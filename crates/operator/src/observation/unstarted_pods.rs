@@ -24,8 +24,10 @@ pub(super) fn note_unstarted_pods(
     let patience_ms = wanted.remediation.unhealthy_seconds.clamp(MIN_SECONDS, MAX_SECONDS) * 1000;
     let earlier = std::mem::take(&mut memory.times.without_container);
     memory.problems.unstarted_pods.clear();
+
     for (node, place) in &cluster.status().places {
-        let (pod, known) = (raw.pods.get(&place.pod), earlier.get(&place.pod).copied());
+        let pod = raw.pods.get(&place.pod);
+        let known = earlier.get(&place.pod).copied();
         let since = match pod {
             _ if raw.reports.contains_key(node) => None,
             Some(pod) if interpret::is_unschedulable(pod) => None,
@@ -37,6 +39,7 @@ pub(super) fn note_unstarted_pods(
             _ => known,
         };
         let Some(since) = since else { continue };
+
         memory.times.without_container.insert(place.pod.clone(), since);
         if raw.steady_now.since(since) >= patience_ms {
             let unstarted = UnstartedPod { pod: place.pod.clone(), claim: place.volume.clone() };
@@ -49,14 +52,16 @@ pub(super) fn note_unstarted_pods(
 /// sandbox, and only then pulls images. Before Kubernetes 1.29, a long pull looks the same.
 fn lacks_sandbox(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return true };
-    let has_sandbox = status
-        .conditions
-        .iter()
-        .flatten()
-        .any(|it| it.type_ == "PodReadyToStartContainers" && it.status == "True");
-    let is_untried = |it: &ContainerStatus| {
-        let reason = it.state.as_ref().and_then(|it| it.waiting.as_ref()?.reason.as_deref());
-        it.restart_count == 0 && matches!(reason, Some("ContainerCreating" | "PodInitializing"))
+    let mut conditions = status.conditions.iter().flatten();
+    let has_sandbox = conditions.any(|condition| {
+        condition.type_ == "PodReadyToStartContainers" && condition.status == "True"
+    });
+
+    let is_untried = |container: &ContainerStatus| {
+        let reason =
+            container.state.as_ref().and_then(|state| state.waiting.as_ref()?.reason.as_deref());
+        container.restart_count == 0
+            && matches!(reason, Some("ContainerCreating" | "PodInitializing"))
     };
     let mut containers =
         status.init_container_statuses.iter().chain(&status.container_statuses).flatten();

@@ -62,6 +62,7 @@ impl PodExecutor {
         if is_kept_up && memory.cache.supporting_objects_applied.is_none_or(|(_, at)| is_due(at)) {
             return Ok(None);
         }
+
         match reuse_raw_observation(cluster, memory, reader, unchanged_pages).await {
             Some(raw) => self.prepare_input(raw, true).await.map(Some),
             None => Ok(None),
@@ -70,23 +71,24 @@ impl PodExecutor {
 
     pub(crate) fn findings(&self, input: &TurnInput, turn: &Turn) -> Findings {
         let seen = &turn.seen;
-        let nodes = seen.nodes.iter().map(|(name, it)| {
+        let nodes = seen.nodes.iter().map(|(name, node)| {
             (
                 name,
-                &it.process,
-                it.health.member(),
-                it.health.has_leader(),
-                it.outdated,
-                it.unreachable_since,
+                &node.process,
+                node.health.member(),
+                node.health.has_leader(),
+                node.outdated,
+                node.unreachable_since,
             )
         });
         // These figures change all the time, and matter only through the step and the status.
-        let reports = input.raw.reports.iter().map(|(name, it)| {
-            (name, NodeReport { read_mib: 0, volume: None, ..it.clone() }.to_line())
+        let reports = input.raw.reports.iter().map(|(name, report)| {
+            (name, NodeReport { read_mib: 0, volume: None, ..report.clone() }.to_line())
         });
         let budget = (budgeted_members(&input.wanted, seen), seen.upkeep.paused().count());
         let members = (seen.members.known(), nodes.collect::<Vec<_>>(), budget);
         let digest = digest((turn.step.to_string(), members, reports.collect::<Vec<_>>()));
+
         let status = self.cluster.status();
         let activity = if self.needs_polling(input, &turn.step) {
             Activity::Polling
@@ -107,17 +109,18 @@ impl PodExecutor {
         // Such a pod may be waiting for a Secret that somebody has deleted.
         let is_being_set_up = |pod: &Pod| {
             is_scheduled(pod)
-                && pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Pending")
+                && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Pending")
         };
+
         !step.is_passive()
             || *step == Step::Done && memory.cache.needs_pruning
-            || status.founding.as_ref().is_none_or(|it| it.cluster.is_none())
+            || status.founding.as_ref().is_none_or(|founding| founding.cluster.is_none())
             || cluster.has_successors()
             || cluster.object.spec.is_hibernated()
             || input.raw.pods.values().any(is_being_set_up)
             || !memory.tls.certificates.are_settled()
-            || status.auth.as_ref().is_some_and(|it| it.phase != AuthPhase::Applied)
-            || memory.dry_runs.values().any(|it| it.refusal.is_some())
+            || status.auth.as_ref().is_some_and(|auth| auth.phase != AuthPhase::Applied)
+            || memory.dry_runs.values().any(|run| run.refusal.is_some())
             || is_backup_job_missing(cluster, &memory.backup)
             || has_supporting_problem(memory)
             || memory.problems.needs_polling()

@@ -77,7 +77,10 @@ impl PodExecutor {
         let uid = self.cluster.object.metadata.uid.clone();
         let name = &self.cluster.names.cluster;
         let found = self.reader.get::<ClusterObject>(name, "read the cluster").await?;
-        let Some(object) = found.filter(|it| it.metadata.uid == uid) else { return Ok(None) };
+        let Some(object) = found.filter(|object| object.metadata.uid == uid) else {
+            return Ok(None);
+        };
+
         if self.cluster.object.metadata.generation != object.metadata.generation {
             // Which objects are still needed depends on the spec.
             self.memory.cache.needs_pruning = true;

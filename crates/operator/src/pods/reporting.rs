@@ -67,9 +67,12 @@ impl PodExecutor {
     pub(crate) fn take_problem_events(&mut self) -> Vec<ProblemEvent> {
         let Memory { problems, failures, .. } = &mut self.memory;
         let mut events = problems.announcer.announce(self.cluster.status());
-        let unwritten =
-            failures.problems().into_iter().find(|it| it.kind == ProblemKind::StatusNotWritten);
-        let unwritten = unwritten.map(|it| it.render(&platform(&self.cluster)));
+
+        let unwritten = failures
+            .problems()
+            .into_iter()
+            .find(|problem| problem.kind == ProblemKind::StatusNotWritten);
+        let unwritten = unwritten.map(|problem| problem.render(&platform(&self.cluster)));
         let version = self.cluster.object.resource_version();
         events.extend(problems.announcer.announce_unwritten_status(
             unwritten.as_ref(),

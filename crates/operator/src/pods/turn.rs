@@ -90,6 +90,7 @@ impl PodExecutor {
         if !cluster.status().hibernated {
             load_certificates(cluster, &mut memory.tls, reader).await?;
         }
+
         let raw = read_raw_observation(cluster, memory, reader).await?;
         note_namespace_deletion(cluster, &mut memory.problems, reader, &raw).await;
         self.prepare_input(raw, false).await
@@ -104,7 +105,8 @@ impl PodExecutor {
     ) -> Result<TurnInput, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = self;
         let failure = reader.watches.failure(&cluster.names.namespace);
-        memory.problems.watch_failure = failure.map(|it| (it.resource, it.error));
+        memory.problems.watch_failure = failure.map(|failure| (failure.resource, failure.error));
+
         // Nothing is renewed or written for a cluster that sleeps.
         if cluster.status().hibernated {
             choose_places(cluster, &raw, random)?;
@@ -116,6 +118,7 @@ impl PodExecutor {
                 .await?;
             poll_backup_job(cluster, &mut memory.backup).await;
         }
+
         let wanted = cluster.resolve_spec()?;
         reader.members.set_election_timeout(wanted.options.election_timeout_ms);
         Ok(TurnInput { wanted, raw: Arc::new(raw), has_reused_objects })
@@ -130,11 +133,15 @@ impl PodExecutor {
         self.memory.cache.has_unrecorded_verdict = false;
         let mut executor = PodTurn { pods: self, input, failures_of_check: Failures::default() };
         let mut turn = Box::pin(quorate_reconcile::take_turn_or_hibernate(&mut executor)).await?;
+
         let PodExecutor { cluster, memory, writer, .. } = self;
         // Work that has failed at such a write may not be due again for a long time.
         if writer.take_status_success() {
-            memory.failures.forget_if(|it| matches!(it, TurnFailure::StatusNotWritten(_)));
+            memory
+                .failures
+                .forget_if(|failure| matches!(failure, TurnFailure::StatusNotWritten(_)));
         }
+
         if input.has_reused_objects {
             let plan = TurnPlan {
                 wanted: &input.wanted,
@@ -142,14 +149,15 @@ impl PodExecutor {
                 step: &turn.report.step,
                 raw: &input.raw,
             };
-            if build_status(cluster, memory, plan) != *cluster.status()
+            let has_news = build_status(cluster, memory, plan) != *cluster.status()
                 || memory.problems.notice.is_some()
                 || memory.cache.has_unrecorded_verdict
-                || !turn.failures.is_empty()
-            {
+                || !turn.failures.is_empty();
+            if has_news {
                 turn.outcome = not_now(READ_AGAIN);
             }
         }
+
         for change in &turn.auth_changes {
             tracing::info!(
                 cluster = format!("{}/{}", cluster.names.namespace, cluster.names.cluster),
@@ -232,6 +240,7 @@ impl Executor for PodTurn<'_> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let TurnInput { wanted, raw, .. } = self.input;
         let mut observed = build_observation(cluster, memory, wanted, raw);
+
         let is_awake = !cluster.status().hibernated;
         let may_call = is_awake && !self.input.has_reused_objects;
         if may_call {
@@ -239,6 +248,7 @@ impl Executor for PodTurn<'_> {
             Box::pin(try_next_pods(cluster, memory, writer, wanted, &observed, raw)).await;
         }
         observed.rollout.refused_pods = refused_pods(memory);
+
         let is_awaited = may_call && cluster.object.spec.is_hibernated();
         let has_backup_job = !is_awaited || may_backup_job_run(cluster, reader, raw.now).await;
         Ok(PodObservation { observed, raw: Arc::clone(raw), has_backup_job })
@@ -298,6 +308,7 @@ impl Nodes for PodTurn<'_> {
             let has_work = has_new_slot || !step.is_passive();
             return Ok(Some(if has_work { not_now(READ_AGAIN) } else { Outcome::Done }));
         }
+
         let was_restoring = ObjectBuilder::of(cluster).snapshot_origin().is_some();
         Box::pin(do_housekeeping(cluster, memory, reader, writer, plan)).await;
         // Recording the cluster's ID ends a restore and outdates the pod that ran it. A cluster of
@@ -345,14 +356,16 @@ impl Nodes for PodTurn<'_> {
     ) -> Result<(), PodsError> {
         let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
         // Two operators would overwrite each other's verdicts.
-        if memory.problems.other_operator.is_none() {
-            let status = ClusterStatus { rollout: Some(verdict), ..cluster.status().clone() };
-            let status = cluster.with_spec_record(status);
-            if self.input.has_reused_objects {
-                memory.cache.has_unrecorded_verdict = status != *cluster.status();
-            } else {
-                writer.write_status(cluster, status).await?;
-            }
+        if memory.problems.other_operator.is_some() {
+            return Ok(());
+        }
+
+        let status = ClusterStatus { rollout: Some(verdict), ..cluster.status().clone() };
+        let status = cluster.with_spec_record(status);
+        if self.input.has_reused_objects {
+            memory.cache.has_unrecorded_verdict = status != *cluster.status();
+        } else {
+            writer.write_status(cluster, status).await?;
         }
         Ok(())
     }
@@ -367,10 +380,11 @@ impl Nodes for PodTurn<'_> {
         let plan = self.input.plan(seen, &Step::Done);
         if !self.input.writes_status(status_write)
             || record_intent(cluster, memory, writer, plan, |_| ()).await?.is_some()
-            || BEFORE_PRUNING.iter().any(|it| memory.failures.last(*it).is_some())
+            || BEFORE_PRUNING.iter().any(|work| memory.failures.last(*work).is_some())
         {
             return Ok(());
         }
+
         prune_configs_and_volumes(cluster, &mut memory.cache, reader, writer, &seen.raw).await?;
         complete_pod_metadata(cluster, &mut memory.problems, reader, writer, &seen.raw).await
     }
@@ -391,7 +405,7 @@ impl Security for PodTurn<'_> {
         // While the cluster waits or the users are blocked, the Secrets are polled by fresh turns only.
         let status = cluster.status();
         let is_idle = status.phase == Some(Phase::Ready)
-            && status.auth.as_ref().is_some_and(|it| it.phase == AuthPhase::Applied);
+            && status.auth.as_ref().is_some_and(|auth| auth.phase == AuthPhase::Applied);
         if self.input.has_reused_objects && !is_idle {
             return None;
         }
@@ -409,9 +423,11 @@ impl Security for PodTurn<'_> {
     fn can_move_tls(&self, seen: &PodObservation) -> bool {
         // With the update strategy `OnDelete`, the planner is done while pods are outdated.
         let mut places = self.pods.cluster.status().places.iter();
-        places.all(|(node, it)| {
-            !is_pod_outdated(&self.pods.cluster, self.wanted(), node, it, &seen.raw)
-        }) && self.pods.memory.tls.certificates.allow(&self.tls_goal())
+        let are_pods_current = places.all(|(node, place)| {
+            !is_pod_outdated(&self.pods.cluster, self.wanted(), node, place, &seen.raw)
+        });
+        are_pods_current
+            && self.pods.memory.tls.certificates.allow(&self.tls_goal())
             && !self.spec().is_hibernated()
     }
 
@@ -428,6 +444,7 @@ impl Security for PodTurn<'_> {
             .map(|_| with_tls_report(cluster, &memory.tls, progress.tls));
         let status =
             ClusterStatus { tls: tls.clone(), auth: progress.auth, ..cluster.status().clone() };
+
         let refusal = writer.write_status(cluster, status).await?;
         if refusal.is_none() {
             cluster.tls_status = tls;

@@ -15,7 +15,11 @@ pub(crate) async fn read_passwords_if_due(
     reader: &Reader,
     spec: &AuthSpec,
 ) -> Option<Passwords> {
-    cluster.status().auth.as_ref().filter(|it| auth.is_due(spec, it))?;
+    let status = cluster.status().auth.as_ref()?;
+    if !auth.is_due(spec, status) {
+        return None;
+    }
+
     let mut passwords = Passwords::new();
     for user in &spec.users {
         if let Some(secret) = &user.password_secret {
@@ -26,15 +30,17 @@ pub(crate) async fn read_passwords_if_due(
 }
 
 async fn read_password(reader: &Reader, spec: &PasswordSecretSpec) -> Result<Password, Fault> {
-    let (name, key) = (&spec.name, spec.key.as_deref().unwrap_or("password"));
+    let name = &spec.name;
+    let key = spec.key.as_deref().unwrap_or("password");
     let secret = read_secret(reader, name).await.map_err(|error| {
         let passing = || Fault::new(error.to_string(), "wait for the API server");
         error.lasting_reason().map_or_else(passing, Fault::without_fix)
     })?;
+
     let missing =
         || Fault::new(format!("there is no Secret {name} with the key {key}"), "create it");
     let secret = secret.ok_or_else(missing)?;
-    let content = secret.data.as_ref().and_then(|it| it.get(key)).ok_or_else(missing)?;
+    let content = secret.data.as_ref().and_then(|data| data.get(key)).ok_or_else(missing)?;
     let origin = format!("the key {key} of the Secret {name}");
     Password::parse(&origin, &content.0, secret.resource_version().unwrap_or_default())
 }

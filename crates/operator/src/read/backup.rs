@@ -16,7 +16,8 @@ pub(crate) const POLL_INTERVAL_MS: u64 = 1_500;
 
 /// Asks the job for its state. This calls no API server.
 pub(crate) async fn poll_backup_job(cluster: &Cluster, backup: &mut BackupJob) {
-    let (now, recorded) = (Clock.steady_now(), cluster.status().backup.clone());
+    let now = Clock.steady_now();
+    let recorded = cluster.status().backup.clone();
     if cluster.is_only_observed() {
         backup.report = recorded.map(BackupReport::new);
         if let Some(report) = &mut backup.report {
@@ -26,20 +27,23 @@ pub(crate) async fn poll_backup_job(cluster: &Cluster, backup: &mut BackupJob) {
     }
 
     let is_restored = cluster.status().founding.as_ref().is_some_and(Founding::is_restore);
-    let (Some(spec), job) = (&cluster.object.spec.backup, backup) else { return };
-    let report = job.report.get_or_insert_with(|| BackupReport::new(recorded.unwrap_or_default()));
+    let Some(spec) = &cluster.object.spec.backup else { return };
+    let report =
+        backup.report.get_or_insert_with(|| BackupReport::new(recorded.unwrap_or_default()));
     report.began_with_data = is_restored;
-    let is_due = job.polled_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL_MS);
-    let Some(address) = job.address.as_ref().filter(|_| is_due) else { return };
-    job.polled_at = Some(now);
-    job.is_silent = !report.poll(address, spec, true).await;
+
+    let is_due = backup.polled_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL_MS);
+    if is_due && let Some(address) = &backup.address {
+        backup.polled_at = Some(now);
+        backup.is_silent = !report.poll(address, spec, true).await;
+    }
 }
 
 /// Whether a pod of the job may still store changes. If the pods cannot be listed, it may.
 pub(crate) async fn may_backup_job_run(cluster: &Cluster, reader: &Reader, now: Timestamp) -> bool {
     let of_job = format!("{BACKUP_LABEL}={}", cluster.names.cluster);
     match reader.list_owned::<Pod>(cluster, &of_job, "list pods").await {
-        Ok(pods) => !pods.iter().all(|it| is_termination_overdue(it, now)),
+        Ok(pods) => !pods.iter().all(|pod| is_termination_overdue(pod, now)),
         Err(error) => {
             tracing::warn!(%error, "the backup job is looked for again in the next turn");
             true

@@ -26,12 +26,14 @@ pub(crate) async fn reason_against_founding(
     let pods =
         reader.list_owned::<Pod>(cluster, &cluster.names.label_selector(), "list pods").await?;
     // A person who asks for a recovery gives up the data and the machines that are lost.
-    let (is_recovering, now) = (cluster.status().is_recovering(), Clock.now());
+    let is_recovering = cluster.status().is_recovering();
+    let now = Clock.now();
     let is_given_up = |pod: &Pod| is_recovering && is_termination_overdue(pod, now);
     if let Some(pod) = pods.iter().find(|pod| !is_given_up(pod)) {
         let name = pod.metadata.name.clone().unwrap_or_default();
         return Ok(Some(format!("the pod {name} is still there")));
     }
+
     let claims = reader.api::<PersistentVolumeClaim>().list(&all_of_cluster).await;
     let claims = claims.map_err(PodsError::api_error("list volumes"))?;
     let with_data = claims.items.iter().find(|claim| {
@@ -72,16 +74,21 @@ pub(crate) async fn data_loss_risk(
 ) -> Result<Option<String>, PodsError> {
     let member = cluster.member_of(place);
     let votes = |list: &MemberList| {
-        list.members.iter().any(|m| Some(m.id) == member && m.role == Role::Voter)
+        list.members.iter().any(|entry| Some(entry.id) == member && entry.role == Role::Voter)
     };
-    let Some(volume) = place.volume.as_ref().filter(|_| members.is_none_or(votes)) else {
+    let Some(volume) = &place.volume else { return Ok(None) };
+    if !members.is_none_or(votes) {
         return Ok(None);
-    };
+    }
+
     let claim = reader.api::<PersistentVolumeClaim>().get_opt(volume).await;
     let claim = claim.map_err(PodsError::api_error("read a volume"))?;
-    let is_deleted = claim.as_ref().is_some_and(|it| interpret::volume_deleted_at(it).is_some());
-    Ok(is_deleted
-        .then(|| format!("somebody has deleted the volume {volume}, which would go with its pod")))
+    let is_deleted =
+        claim.as_ref().is_some_and(|claim| interpret::volume_deleted_at(claim).is_some());
+    if !is_deleted {
+        return Ok(None);
+    }
+    Ok(Some(format!("somebody has deleted the volume {volume}, which would go with its pod")))
 }
 
 /// The member whose data was last noted on the claim of a node, if it is not this one.
@@ -91,7 +98,10 @@ pub(crate) async fn former_member_on_volume(
     node: &NodeName,
     member: MemberId,
 ) -> Result<Option<MemberId>, PodsError> {
-    let Some(volume) = cluster.place(node).and_then(|p| p.volume.clone()) else { return Ok(None) };
+    let Some(volume) = cluster.place(node).and_then(|place| place.volume.clone()) else {
+        return Ok(None);
+    };
+
     let claim = reader.api::<PersistentVolumeClaim>().get_opt(&volume).await;
     let claim = claim.map_err(PodsError::api_error("read a volume"))?;
     let owner = claim.as_ref().and_then(interpret::volume_data_owner).map(|id| id.member);

@@ -50,10 +50,15 @@ pub(super) async fn find_unreachable_volumes(
     claims: &BTreeMap<String, PersistentVolumeClaim>,
 ) -> Result<MachineFindings, PodsError> {
     let mut found = MachineFindings::default();
-    for (_, place) in cluster.status().places.iter().filter(|it| !reports.contains_key(it.0)) {
-        let Some(claim) = place.volume.as_ref().and_then(|it| claims.get(it)) else { continue };
+    for (_, place) in
+        cluster.status().places.iter().filter(|(node, _)| !reports.contains_key(*node))
+    {
+        let Some(claim) = place.volume.as_ref().and_then(|volume| claims.get(volume)) else {
+            continue;
+        };
         match is_volume_unreachable(reader, claim, &mut found.decisive).await {
-            Ok(is_lost) => found.unreachable_volumes.extend(is_lost.then(|| claim.name_any())),
+            Ok(true) => drop(found.unreachable_volumes.insert(claim.name_any())),
+            Ok(false) => {}
             // An operator that is installed for single namespaces may read neither volumes nor
             // machines. Then a node counts as lost only after it has been silent for long enough.
             Err(error) if has_status_code(&error, 403) => {}
@@ -70,7 +75,7 @@ pub(super) async fn find_unreachable_volumes(
 pub(crate) async fn is_cordoned(reader: &Reader, machine: &str) -> bool {
     let machines = Api::<Node>::all(reader.kube.clone());
     let machine = with_retries(|| machines.get(machine)).await.ok();
-    machine.and_then(|it| it.spec?.unschedulable) == Some(true)
+    machine.and_then(|machine| machine.spec?.unschedulable) == Some(true)
 }
 
 async fn is_volume_unreachable(
@@ -78,13 +83,14 @@ async fn is_volume_unreachable(
     claim: &PersistentVolumeClaim,
     decisive: &mut Vec<String>,
 ) -> kube::Result<bool> {
-    let name = claim.spec.as_ref().and_then(|it| it.volume_name.as_ref());
-    let Some(name) = name.filter(|it| !it.is_empty()) else { return Ok(false) };
+    let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+    let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(false) };
     // Kubernetes sets the phase of a claim without its volume to Lost, which is checked elsewhere.
     let volume = Api::<PersistentVolume>::all(reader.kube.clone()).get_opt(name).await?;
-    let Some(queries) = volume.and_then(|it| machine_queries(&it, claim)) else {
+    let Some(queries) = volume.and_then(|volume| machine_queries(&volume, claim)) else {
         return Ok(false);
     };
+
     let nodes = Api::<Node>::all(reader.kube.clone());
     for MachineQuery { selector, names } in queries {
         let mut machines = Vec::new();
@@ -92,11 +98,12 @@ async fn is_volume_unreachable(
             machines = nodes.list(&ListParams::default().labels(&selector)).await?.items;
         }
         for name in &names {
-            if machines.iter().all(|it| it.name_any() != *name) {
+            if machines.iter().all(|machine| machine.name_any() != *name) {
                 machines.extend(nodes.get_opt(name).await?);
             }
         }
-        if let Some(machine) = machines.iter().find(|it| !is_out_of_service(it)) {
+
+        if let Some(machine) = machines.iter().find(|machine| !is_out_of_service(machine)) {
             decisive.push(machine.name_any());
             return Ok(false);
         }
@@ -113,13 +120,15 @@ fn machine_queries(
     let spec = volume.spec.as_ref()?;
     let is_local = spec.local.is_some() || spec.host_path.is_some();
     let selected = claim.annotations().get(SELECTED_NODE_ANNOTATION);
-    let values = |it: &NodeSelectorRequirement| it.values.clone().unwrap_or_default();
-    let names_machines = |it: &&NodeSelectorRequirement| {
-        let name = it.key.rsplit('/').next().unwrap_or_default().replace(['-', '_'], "");
-        it.operator == "In"
+    let values =
+        |requirement: &NodeSelectorRequirement| requirement.values.clone().unwrap_or_default();
+    let names_machines = |requirement: &&NodeSelectorRequirement| {
+        let name = requirement.key.rsplit('/').next().unwrap_or_default().replace(['-', '_'], "");
+        requirement.operator == "In"
             && (MACHINE_LABEL_NAMES.contains(&&*name.to_lowercase())
-                || selected.is_some_and(|machine| values(it).contains(machine)))
+                || selected.is_some_and(|machine| values(requirement).contains(machine)))
     };
+
     let mut queries = Vec::new();
     for term in &spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms {
         let all: Vec<_> = term.match_expressions.iter().flatten().collect();
@@ -128,13 +137,19 @@ fn machine_queries(
         if all.is_empty() && fields.is_empty() {
             continue;
         }
+
         // A machine that exists still has its disk, whatever has become of its other labels.
         let mut labels: Vec<_> = all.iter().copied().filter(names_machines).collect();
         if labels.is_empty() && is_local {
             labels = all;
         }
-        let listed = labels.iter().chain(&fields).filter(|it| it.operator == "In");
-        let names: Vec<_> = listed.flat_map(|it| values(it)).filter(|it| !it.is_empty()).collect();
+
+        let listed =
+            labels.iter().chain(&fields).filter(|requirement| requirement.operator == "In");
+        let names: Vec<_> = listed
+            .flat_map(|requirement| values(requirement))
+            .filter(|name| !name.is_empty())
+            .collect();
         let selectors: Option<Vec<_>> = labels.into_iter().map(to_selector).collect();
         let selector = selectors?.join(",");
         if selector.is_empty() && names.is_empty() {
@@ -148,8 +163,8 @@ fn machine_queries(
 /// A requirement as a label selector, which the API server evaluates as the scheduler does; `None`
 /// for an unknown operator.
 fn to_selector(requirement: &NodeSelectorRequirement) -> Option<String> {
-    let (key, values) =
-        (&requirement.key, requirement.values.as_deref().unwrap_or_default().join(","));
+    let key = &requirement.key;
+    let values = requirement.values.as_deref().unwrap_or_default().join(",");
     Some(match &*requirement.operator {
         "In" => format!("{key} in ({values})"),
         "NotIn" => format!("{key} notin ({values})"),
@@ -163,8 +178,8 @@ fn to_selector(requirement: &NodeSelectorRequirement) -> Option<String> {
 
 /// No condition of a Node and no other taint says that its disks are gone for good.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
-    let taints = node.spec.as_ref().and_then(|it| it.taints.as_ref());
-    taints.into_iter().flatten().any(|it| it.key == "node.kubernetes.io/out-of-service")
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
+    taints.into_iter().flatten().any(|taint| taint.key == "node.kubernetes.io/out-of-service")
 }
 
 #[cfg(test)]
@@ -180,15 +195,20 @@ mod tests {
         let volume = from_value(json!({"spec": {source: fields, "nodeAffinity": affinity}}));
         let claim =
             from_value(json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "m1"}}}));
+
         let queries = machine_queries(&volume.unwrap(), &claim.unwrap())?;
         Some(
-            queries.iter().map(|it| format!("{} or {}", it.selector, it.names.join(","))).collect(),
+            queries
+                .iter()
+                .map(|query| format!("{} or {}", query.selector, query.names.join(",")))
+                .collect(),
         )
     }
 
     fn term(requirements: &[(&str, &str, &[&str])]) -> Value {
-        let all =
-            requirements.iter().map(|it| json!({"key": it.0, "operator": it.1, "values": it.2}));
+        let all = requirements.iter().map(
+            |(key, operator, values)| json!({"key": key, "operator": operator, "values": values}),
+        );
         json!({"matchExpressions": all.collect::<Vec<_>>()})
     }
 
@@ -199,6 +219,7 @@ mod tests {
         let by_name =
             json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
         let one = |key, operator, values| vec![term(&[(key, operator, values)])];
+
         for (source, terms, expected) in [
             ("csi", vec![term(&[zone, host])], Some("kubernetes.io/hostname in (a,b) or a,b")),
             (
@@ -226,7 +247,7 @@ mod tests {
             ("local", vec![json!({})], None),
         ] {
             assert_eq!(
-                queries(source, &terms).map(|it| it.join("; ")).as_deref(),
+                queries(source, &terms).map(|queries| queries.join("; ")).as_deref(),
                 expected,
                 "{terms:?}"
             );

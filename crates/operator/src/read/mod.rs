@@ -48,7 +48,8 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(kube: kube::Client, namespace: &str, watches: Arc<ObjectWatches>) -> Reader {
         let members = Client::new(TimeLimit::Change);
-        let (namespace, machines) = (namespace.to_owned(), MachineFindings::default());
+        let namespace = namespace.to_owned();
+        let machines = MachineFindings::default();
         Reader { kube, namespace, members, watches, objects: None, machines }
     }
 
@@ -78,7 +79,8 @@ impl Reader {
         selector: &str,
         action: &'static str,
     ) -> Result<Vec<K>, PodsError> {
-        let (api, params) = (self.api::<K>(), ListParams::default().labels(selector));
+        let api = self.api::<K>();
+        let params = ListParams::default().labels(selector);
         let listed = with_retries(|| api.list(&params)).await;
         Ok(listed.map_err(PodsError::api_error(action))?.items)
     }
@@ -100,7 +102,7 @@ impl Reader {
         action: &'static str,
     ) -> Result<Vec<K>, PodsError> {
         let mut objects = self.list::<K>(selector, action).await?;
-        objects.retain(|it| cluster.object.owns(it));
+        objects.retain(|object| cluster.object.owns(object));
         Ok(objects)
     }
 

@@ -20,13 +20,15 @@ pub(crate) async fn note_namespace_deletion(
     raw: &RawObservation,
 ) {
     let status = cluster.status();
-    let mut claims = status.places.values().filter_map(|it| raw.claims.get(it.volume.as_ref()?));
+    let mut claims =
+        status.places.values().filter_map(|place| raw.claims.get(place.volume.as_ref()?));
     let is_disturbed = status.cluster_id.is_some() && raw.members.known().is_none()
-        || claims.any(|it| it.metadata.deletion_timestamp.is_some());
+        || claims.any(|claim| claim.metadata.deletion_timestamp.is_some());
     if !is_disturbed || status.hibernated {
         problems.namespace_read_at = None;
         return;
     }
+
     let is_recent = |at| raw.steady_now.since(at) < NAMESPACE_RECHECK_MS;
     if problems.is_namespace_deleted || problems.namespace_read_at.is_some_and(is_recent) {
         return;
@@ -36,5 +38,5 @@ pub(crate) async fn note_namespace_deletion(
     let namespaces = Api::<Namespace>::all(reader.kube.clone());
     let namespace = namespaces.get_metadata(&cluster.names.namespace).await;
     problems.is_namespace_deleted =
-        namespace.is_ok_and(|it| it.metadata.deletion_timestamp.is_some());
+        namespace.is_ok_and(|namespace| namespace.metadata.deletion_timestamp.is_some());
 }

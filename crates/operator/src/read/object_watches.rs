@@ -101,7 +101,7 @@ struct Watch {
 
 impl Watch {
     fn covers(&self, namespace: &str) -> bool {
-        self.namespace.as_ref().is_none_or(|it| it == namespace)
+        self.namespace.as_ref().is_none_or(|own| own == namespace)
     }
 }
 
@@ -122,15 +122,17 @@ impl Changes {
     }
 
     fn report(&self, group: Group, namespace: &str, name: &str, at: Timestamp) -> WatchReport {
-        let watches = self.watches.iter().filter(|it| it.group == group && it.covers(namespace));
-        let gaps = watches.map(|it| match it.health.lock().complete_since {
+        let watches =
+            self.watches.iter().filter(|watch| watch.group == group && watch.covers(namespace));
+        let gaps = watches.map(|watch| match watch.health.lock().complete_since {
             Some(since) if since < at => WatchReport::Unchanged,
             Some(_) => WatchReport::Changed,
             None => WatchReport::Unknown,
         });
+
         let has_changed = [name, ""].into_iter().any(|name| {
             let subject = Subject { group, namespace: namespace.to_owned(), name: name.to_owned() };
-            self.last.get(&subject).is_some_and(|it| *it >= at)
+            self.last.get(&subject).is_some_and(|changed_at| *changed_at >= at)
         });
         if has_changed { WatchReport::Changed } else { gaps.max().unwrap_or(WatchReport::Unknown) }
     }
@@ -166,6 +168,7 @@ impl ObjectWatches {
         if covers_secrets {
             kinds.push((Group::Supporting, ApiResource::erase::<Secret>(&()), CLUSTER_LABEL));
         }
+
         let wakeups = broadcast::Sender::new(MAX_QUEUED_WAKEUPS);
         let this =
             Arc::new(ObjectWatches { covers_secrets, changes: Mutex::default(), wakeups, metrics });
@@ -179,24 +182,26 @@ impl ObjectWatches {
                 let config = Config::default().labels(selector);
                 let events = this.watch(group, *namespace, &kind.plural, api, config);
                 let label = if selector.is_empty() { CLUSTER_LABEL } else { selector };
-                tasks.spawn(Arc::clone(&this).follow(group, events, move |it| {
+                tasks.spawn(Arc::clone(&this).follow(group, events, move |object| {
                     // A drain changes the status of budgets, which the operator does not read.
                     let has_generation =
-                        group == Group::Supporting && it.meta().generation.is_some();
-                    let essence = (it.meta().generation, it.labels(), it.annotations());
-                    let owners: Vec<_> = it.owner_references().iter().map(|it| &it.uid).collect();
-                    let cluster = it.labels().get(label).cloned().unwrap_or_default();
+                        group == Group::Supporting && object.meta().generation.is_some();
+                    let essence = (object.meta().generation, object.labels(), object.annotations());
+                    let owners: Vec<_> =
+                        object.owner_references().iter().map(|owner| &owner.uid).collect();
+                    let cluster = object.labels().get(label).cloned().unwrap_or_default();
                     (cluster, has_generation.then(|| digest((essence, owners))))
                 }));
             }
         }
+
         // An operator that is installed for single namespaces may not read machines.
         if namespaces.contains(&None) {
-            let (api, config) =
-                (Api::<Node>::all(kube.clone()), Config::default().page_size(NODES_PER_PAGE));
+            let api = Api::<Node>::all(kube.clone());
+            let config = Config::default().page_size(NODES_PER_PAGE);
             let events = this.watch(Group::Machines, None, "nodes", api, config);
-            tasks.spawn(Arc::clone(&this).follow(Group::Machines, events, |it| {
-                (it.name_any(), Some(digest((it.labels(), is_out_of_service(it)))))
+            tasks.spawn(Arc::clone(&this).follow(Group::Machines, events, |node| {
+                (node.name_any(), Some(digest((node.labels(), is_out_of_service(node)))))
             }));
         }
         (this, tasks)
@@ -227,10 +232,12 @@ impl ObjectWatches {
 
     /// A watch that the clusters of a namespace depend on, and that has been failing for a while.
     pub(crate) fn failure(&self, namespace: &str) -> Option<WatchFailure> {
-        self.changes.lock().watches.iter().filter(|it| it.covers(namespace)).find_map(|it| {
-            let error = it.health.lock().lasting_error()?.to_owned();
-            Some(WatchFailure { resource: it.resource.clone(), error })
-        })
+        self.changes.lock().watches.iter().filter(|watch| watch.covers(namespace)).find_map(
+            |watch| {
+                let error = watch.health.lock().lasting_error()?.to_owned();
+                Some(WatchFailure { resource: watch.resource.clone(), error })
+            },
+        )
     }
 
     /// What has become of the pods and claims of a cluster, and of these machines, since a time.
@@ -240,9 +247,13 @@ impl ObjectWatches {
         machines: &[String],
         at: Timestamp,
     ) -> WatchReport {
-        let (changes, names) = (self.changes.lock(), &cluster.names);
+        let changes = self.changes.lock();
+        let names = &cluster.names;
         let own = changes.report(Group::Core, &names.namespace, &names.cluster, at);
-        machines.iter().map(|it| changes.report(Group::Machines, "", it, at)).fold(own, Ord::max)
+        machines
+            .iter()
+            .map(|machine| changes.report(Group::Machines, "", machine, at))
+            .fold(own, Ord::max)
     }
 
     fn watch<K>(
@@ -286,13 +297,17 @@ impl ObjectWatches {
                 }
                 continue;
             };
-            let (key, (name, essence)) = (digest(object.uid()), describe(object));
-            let is_same = essence.is_some_and(|it| digests.insert(key, it) == Some(it));
+
+            let key = digest(object.uid());
+            let (name, essence) = describe(object);
+            let is_same =
+                essence.is_some_and(|essence| digests.insert(key, essence) == Some(essence));
             if matches!(event, Event::Delete(_)) {
                 digests.remove(&key);
             } else if is_same || matches!(event, Event::InitApply(_)) {
                 continue;
             }
+
             let namespace = object.namespace().unwrap_or_default();
             let cluster = Box::new(ObjectRef::new(&name).within(&namespace));
             self.changes.lock().note(Subject { group, namespace, name }, Clock.steady_now());
@@ -319,7 +334,8 @@ pub(crate) fn is_recheck_due(
     read_at: Timestamp,
     interval_ms: u64,
 ) -> bool {
-    let (age, names) = (Clock.steady_now().since(read_at), &cluster.names);
+    let age = Clock.steady_now().since(read_at);
+    let names = &cluster.names;
     let is_unchanged = || {
         let changes = reader.watches.changes.lock();
         changes.report(Group::Supporting, &names.namespace, &names.cluster, read_at)
@@ -361,11 +377,14 @@ mod tests {
             namespace: "db".into(),
             name: name.into(),
         };
+
         assert_eq!(report(&changes, "a", 5), Unknown);
         changes.watches[1].health.lock().complete_since = Some(Timestamp(6));
         assert_eq!([report(&changes, "a", 5), report(&changes, "a", 7)], [Changed, Unchanged]);
+
         changes.note(subject("a"), Timestamp(7));
         assert_eq!([report(&changes, "a", 7), report(&changes, "b", 7)], [Changed, Unchanged]);
+
         changes.note(subject(""), Timestamp(8));
         assert_eq!([report(&changes, "b", 7), report(&changes, "a", 9)], [Changed, Unchanged]);
     }
@@ -379,6 +398,7 @@ mod tests {
         ];
         let changes = Changes { watches, ..Changes::default() };
         let report = |group, namespace| changes.report(group, namespace, "a", Timestamp(2));
+
         assert_eq!(report(Group::Core, "db"), Unchanged);
         assert_eq!(report(Group::Core, "forbidden"), Unknown);
         assert_eq!(report(Group::Machines, ""), Unknown);

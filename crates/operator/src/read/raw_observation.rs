@@ -47,6 +47,7 @@ async fn read_api_objects(
     let selector = cluster.names.label_selector();
     let pods = reader.list_owned::<Pod>(cluster, &selector, "list pods").await?;
     let mut pods: BTreeMap<_, _> = pods.into_iter().filter_map(with_name).collect();
+
     let claims =
         reader.list_owned::<PersistentVolumeClaim>(cluster, &selector, "list volumes").await?;
     let mut claims: BTreeMap<_, _> = claims.into_iter().filter_map(with_name).collect();
@@ -58,7 +59,8 @@ async fn read_api_objects(
         }
     }
 
-    let (times, now) = (&mut memory.times.future, Clock.now());
+    let times = &mut memory.times.future;
+    let now = Clock.now();
     for pod in pods.values_mut() {
         date_pod(times, pod, now);
     }
@@ -77,12 +79,14 @@ pub(crate) async fn read_raw_observation(
     let objects = read_api_objects(cluster, memory, reader).await?;
     let json = serde_json::to_vec(&objects).ok();
     let mut raw = ask_members(cluster, memory, reader, objects, None).await;
+
     // Without the machines, no volume counts as lost, and its member is replaced only after the delay.
     reader.machines = MachineFindings::default();
     if let Some(attempt) = memory.failures.begin(chores::MACHINES) {
         let found = find_unreachable_volumes(cluster, reader, &raw.reports, &raw.claims).await;
         reader.machines = memory.failures.finish(attempt, found).unwrap_or_default();
     }
+
     reader.objects = json.map(Into::into);
     raw.unreachable_volumes.clone_from(&reader.machines.unreachable_volumes);
     Ok(raw)
@@ -97,7 +101,8 @@ pub(crate) async fn reuse_raw_observation(
     unchanged_pages: Option<&StatePages>,
 ) -> Option<RawObservation> {
     let objects = serde_json::from_slice(reader.objects.as_ref()?).ok()?;
-    let pages = unchanged_pages.filter(|it| it.cover_all_nodes(cluster.status().places.len()));
+    let pages =
+        unchanged_pages.filter(|pages| pages.cover_all_nodes(cluster.status().places.len()));
     let mut raw = ask_members(cluster, memory, reader, objects, pages).await;
     raw.unreachable_volumes.clone_from(&reader.machines.unreachable_volumes);
     Some(raw)
@@ -123,6 +128,7 @@ async fn ask_members(
     };
     let reports = pages.reports();
     let state_pages = pages.into_watchable();
+
     let now = Clock.now();
     let pod_states: BTreeMap<_, _> = cluster
         .status()
@@ -137,40 +143,24 @@ async fn ask_members(
     let client_urls = client_urls_of_running_nodes(cluster, &addresses, &pods, &pod_states);
 
     let client = reader.members.sharing_connections(TimeLimit::Answer);
-    let calls = client_urls.iter().map(|(n, url)| async { (n.clone(), client.status(url).await) });
-    let (mut statuses, mut refused) = (BTreeMap::new(), BTreeMap::new());
-    let (mut unreachable, mut out_of_sight) = (BTreeSet::new(), Vec::new());
-    for (node, answer) in join_all(calls).await {
-        // A frozen member accepts connections, so a call that only times out does not count at first.
-        let is_cut_off = answer.as_ref().is_err_and(|error| match error {
-            ClientError::Timeout { .. } => memory.times.unreachable.contains_key(&node),
-            ClientError::Unreachable { .. } | ClientError::Interrupted { .. } => {
-                authorization_refusal(error).is_none()
-            }
-            _ => false,
-        });
-        let place = cluster.status().places.get(&node).filter(|_| is_cut_off);
-        if let Some((place, pod)) = place.and_then(|it| Some((it, pods.get(&it.pod)?))) {
-            unreachable.extend(interpret::is_ready(pod).then(|| node.clone()));
-            let member = cluster.member_of(place).filter(|_| interpret::was_ready_for_kubelet(pod));
-            out_of_sight.extend(member.map(|it| (node.clone(), it)));
-        }
-        match answer {
-            Ok(status) => drop(statuses.insert(node, status)),
-            Err(e) => drop(authorization_refusal(&e).map(|why| refused.insert(node, why))),
-        }
-    }
+    let calls =
+        client_urls.iter().map(|(node, url)| async { (node.clone(), client.status(url).await) });
+    let Answers { statuses, refused, unreachable, out_of_sight } =
+        sort_answers(cluster, memory, &pods, join_all(calls).await);
     let traffic = read_traffic(&client, &statuses, &client_urls, out_of_sight).await;
     let releases =
         memory.times.history.releases.read(&reader.members, &client_urls, &statuses).await;
     let founding = cluster.status().founding.clone();
-    let expected = founding.as_ref().map(|f| f.cluster.unwrap_or_else(|| f.cluster_id()));
-    let is_of_cluster = |s: &Status| expected.is_none_or(|cluster| s.cluster == cluster);
+    let expected =
+        founding.as_ref().map(|founding| founding.cluster.unwrap_or_else(|| founding.cluster_id()));
+    let is_of_cluster = |status: &Status| expected.is_none_or(|cluster| status.cluster == cluster);
+    let serves = |status: &Status| is_of_cluster(status) && status.leader.is_some();
     let endpoints: Vec<_> = client_urls
         .iter()
-        .filter(|(n, _)| statuses.get(*n).is_some_and(|s| is_of_cluster(s) && s.leader.is_some()))
+        .filter(|(node, _)| statuses.get(*node).is_some_and(serves))
         .map(|(_, url)| url.clone())
         .collect();
+
     let out_of_reach = (unreachable.len() >= quorum(cluster.status().voting_members as usize))
         .then(|| CallRefusal {
             kind: RefusalKind::Unreachable,
@@ -180,16 +170,20 @@ async fn ask_members(
     let client = &reader.members;
     let members =
         read_member_list(client, &endpoints, statuses.len(), why, founding.as_ref()).await;
-    let silent = client_urls.keys().filter(|n| {
-        !statuses.contains_key(*n) && memory.times.history.may_be_starting(n, Clock.steady_now())
+
+    let silent = client_urls.keys().filter(|node| {
+        !statuses.contains_key(*node)
+            && memory.times.history.may_be_starting(node, Clock.steady_now())
     });
     // A node whose state page says that its engine runs, and that answers its peers, is still
     // starting.
     let dwell_exempt = nodes_answering_peers(cluster, &memory.tls, silent, &addresses).await;
     let dwell_exempt = dwell_exempt.into_iter().chain(refused.into_keys()).collect();
+
     // The time is read after all answers have come, so that the time spent on asking does not
     // count towards a dwell.
-    let (now, steady_now) = (Clock.now(), Clock.steady_now());
+    let now = Clock.now();
+    let steady_now = Clock.steady_now();
     RawObservation {
         now,
         steady_now,
@@ -253,6 +247,59 @@ async fn nodes_answering_peers(
         })
     });
     join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// What has come of asking the members for their status.
+#[derive(Default)]
+struct Answers {
+    statuses: BTreeMap<NodeName, Status>,
+    refused: BTreeMap<NodeName, CallRefusal>,
+    /// The nodes that the operator is cut off from, although their pods are ready.
+    unreachable: BTreeSet<NodeName>,
+    /// The members that the operator is cut off from, and that the leader is asked about.
+    out_of_sight: Vec<(NodeName, quorate_cluster::MemberId)>,
+}
+
+fn sort_answers(
+    cluster: &Cluster,
+    memory: &Memory,
+    pods: &BTreeMap<String, Pod>,
+    answers: Vec<(NodeName, Result<Status, ClientError>)>,
+) -> Answers {
+    let mut sorted = Answers::default();
+    for (node, answer) in answers {
+        // A frozen member accepts connections, so a call that only times out does not count at first.
+        let is_cut_off = answer.as_ref().is_err_and(|error| match error {
+            ClientError::Timeout { .. } => memory.times.unreachable.contains_key(&node),
+            ClientError::Unreachable { .. } | ClientError::Interrupted { .. } => {
+                authorization_refusal(error).is_none()
+            }
+            _ => false,
+        });
+        if is_cut_off
+            && let Some(place) = cluster.status().places.get(&node)
+            && let Some(pod) = pods.get(&place.pod)
+        {
+            if interpret::is_ready(pod) {
+                sorted.unreachable.insert(node.clone());
+            }
+            if let Some(member) = cluster.member_of(place)
+                && interpret::was_ready_for_kubelet(pod)
+            {
+                sorted.out_of_sight.push((node.clone(), member));
+            }
+        }
+
+        match answer {
+            Ok(status) => drop(sorted.statuses.insert(node, status)),
+            Err(error) => {
+                if let Some(why) = authorization_refusal(&error) {
+                    sorted.refused.insert(node, why);
+                }
+            }
+        }
+    }
+    sorted
 }
 
 fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {

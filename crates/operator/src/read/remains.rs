@@ -28,18 +28,20 @@ pub(crate) async fn read_remains_if_due(
     is_requested: bool,
 ) {
     let TurnPlan { seen, raw, .. } = plan;
-    let id = cluster.status().cluster_id.filter(|_| seen.members.known().is_none());
+    let has_quorum = seen.members.known().is_some();
+    let id = if has_quorum { None } else { cluster.status().cluster_id };
     let Some(id) = id else {
         *outage = Outage::default();
         return;
     };
+
     let since = seen.now.since(*outage.read_at.get_or_insert(seen.now));
     // The status of a blocked cluster names the command, which needs what is read here.
     let is_blocked = matches!(plan.step, Step::Blocked { .. });
     let empty_nodes = seen
         .nodes
         .iter()
-        .filter(|(_, it)| it.process == Process::Stopped && it.disk == Disk::Empty);
+        .filter(|(_, node)| node.process == Process::Stopped && node.disk == Disk::Empty);
     let empty_nodes: Vec<_> = empty_nodes.map(|(name, _)| name.clone()).collect();
     // Otherwise that command would ask a person to give up data that the status calls gone.
     let is_outdated = is_requested || empty_nodes != outage.empty_nodes;
@@ -47,7 +49,8 @@ pub(crate) async fn read_remains_if_due(
     if since < OUTAGE_MS && !is_needed {
         return;
     }
-    let places = cluster.status().places.iter().filter(|(_, it)| it.started);
+
+    let places = cluster.status().places.iter().filter(|(_, place)| place.started);
     let nodes = places.filter_map(|(name, place)| {
         Some(read_remains(name, place, seen.nodes.get(name)?, id, raw))
     });
@@ -62,25 +65,26 @@ async fn read_remains(
     raw: &RawObservation,
 ) -> NodeRemains {
     let is_running = matches!(node.process, Process::Running { .. });
-    let claim = place.volume.clone().filter(|it| raw.usable_claim(it).is_some());
-    let claim = match claim.filter(|_| !node.data_gone) {
-        Some(claim) => claim,
-        None if is_running => return NodeRemains::only_in_process(name.clone()),
-        None if may_have_data_in_pod(place, node, raw) => {
+    let claim = place.volume.clone().filter(|volume| raw.usable_claim(volume).is_some());
+    let claim = match claim {
+        Some(claim) if !node.data_gone => claim,
+        _ if is_running => return NodeRemains::only_in_process(name.clone()),
+        _ if may_have_data_in_pod(place, node, raw) => {
             return NodeRemains::only_in_pod(name.clone());
         }
-        None => return NodeRemains::of(name.clone(), &NodeLog::Missing, cluster, String::new()),
+        _ => return NodeRemains::of(name.clone(), &NodeLog::Missing, cluster, String::new()),
     };
+
     let address = raw.pods.get(&place.pod).and_then(pod_address);
-    let log = match address.filter(|_| raw.reports.contains_key(name)) {
-        Some(address) => {
+    let log = match address {
+        Some(address) if raw.reports.contains_key(name) => {
             let url = format!("http://{address}:{STATE_PORT}/log");
             let answer = peer::http_get(&url, LOG_TIMEOUT).await.ok();
-            let log = answer.and_then(|it| serde_json::from_slice(&it.body).ok());
+            let log = answer.and_then(|answer| serde_json::from_slice(&answer.body).ok());
             log.unwrap_or_else(|| NodeLog::Unknown("it has not said where its log ends".to_owned()))
         }
-        None if node.process == Process::Stopped && node.disk == Disk::Empty => NodeLog::Missing,
-        None => NodeLog::Unknown("its pod does not answer".to_owned()),
+        _ if node.process == Process::Stopped && node.disk == Disk::Empty => NodeLog::Missing,
+        _ => NodeLog::Unknown("its pod does not answer".to_owned()),
     };
     NodeRemains::of(name.clone(), &log, cluster, claim).with_exit_of(node)
 }
@@ -88,9 +92,9 @@ async fn read_remains(
 /// Whether a node whose member does not run may have data that is deleted with its pod: in an
 /// `emptyDir`, or on a volume whose deletion waits for the pod.
 fn may_have_data_in_pod(place: &NodePlace, node: &ObservedNode, raw: &RawObservation) -> bool {
-    let pod = raw.pods.get(&place.pod).filter(|it| it.metadata.deletion_timestamp.is_none());
+    let pod = raw.pods.get(&place.pod).filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let is_bound_to_pod = place.volume.as_ref().is_none_or(|volume| {
-        raw.claims.get(volume).is_some_and(|it| it.metadata.deletion_timestamp.is_some())
+        raw.claims.get(volume).is_some_and(|claim| claim.metadata.deletion_timestamp.is_some())
     });
     pod.and_then(pod_address).is_some()
         && is_bound_to_pod

@@ -35,6 +35,7 @@ pub(crate) async fn read_bundles(
         if bundle == BundleName::Ca && !cluster.object.spec.tls_issuer().is_own() {
             continue;
         }
+
         let name = secret_name(&cluster.names.cluster, &bundle);
         let Some(secret) = read_secret(reader, &name).await? else { continue };
         cluster.object.check_ownership(&secret)?;

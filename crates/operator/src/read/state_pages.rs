@@ -43,7 +43,8 @@ fn state_page_url(address: &str) -> String {
 
 async fn read_page(url: String) -> Option<StatePage> {
     let answer = peer::http_get(&url, TimeLimit::Answer).await.ok()?;
-    let etag = answer.headers.get(ETAG).and_then(|it| it.to_str().ok().map(ToOwned::to_owned));
+    let etag =
+        answer.headers.get(ETAG).and_then(|value| value.to_str().ok().map(ToOwned::to_owned));
     Some(StatePage { url, report: serde_json::from_slice(&answer.body).ok()?, etag })
 }
 

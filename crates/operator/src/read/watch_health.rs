@@ -49,13 +49,15 @@ impl WatchHealth {
     /// The error, if the watch has been failing for a while.
     pub(super) fn lasting_error(&self) -> Option<&str> {
         let failure = self.failure.as_ref()?;
-        (failure.last_at.since(failure.first_at) >= LASTING_FAILURE_MS).then_some(&failure.error)
+        let is_lasting = failure.last_at.since(failure.first_at) >= LASTING_FAILURE_MS;
+        is_lasting.then_some(&failure.error)
     }
 
     fn note_event<K>(&mut self, event: &Event<K>, now: Timestamp) {
         match event {
             Event::Init | Event::InitApply(_) => {
-                (self.complete_since, self.is_listing) = (None, true);
+                self.complete_since = None;
+                self.is_listing = true;
             }
             // A role may allow the list and forbid the watch, so this does not end a failure.
             Event::InitDone => {
@@ -109,6 +111,7 @@ where
                 Err(watcher::Error::WatchError(status)) if status.code == 410 => continue,
                 Err(error) => describe(&error),
             };
+
             tracing::warn!(resource, error, "a watch has failed; its objects are polled meanwhile");
             metrics.count_watch_error(&resource);
             let pause = health.lock().note_error(error, Clock.steady_now());
@@ -146,8 +149,10 @@ mod tests {
         listed_at(&mut health, 1);
         health.note_event(&Event::Apply(()), Timestamp(2));
         assert_eq!(health.complete_since, Some(Timestamp(1)));
+
         health.note_error("reset".into(), Timestamp(3));
         assert_eq!((health.complete_since, health.lasting_error()), (None, None));
+
         health.note_event(&Event::Delete(()), Timestamp(4));
         assert_eq!(health.complete_since, Some(Timestamp(4)));
     }
@@ -160,8 +165,10 @@ mod tests {
             health.note_error(format!("forbidden at {at}"), Timestamp(at)).as_millis()
         });
         assert_eq!(pauses, [800, 5_000, 30_000]);
+
         listed_at(&mut health, 90_000);
         assert_eq!((health.complete_since, health.lasting_error()), (None, Some("forbidden at 0")));
+
         health.note_recovery(Timestamp(125_000));
         assert_eq!(
             (health.complete_since, health.lasting_error()),

@@ -11,7 +11,7 @@ use crate::resource::status::NodePlace;
 /// What a pod was made from, and the ID of its image, because a tag can move. `None` until the
 /// kubelet has reported that ID.
 pub(crate) fn setup_of(pod: &Pod) -> Option<String> {
-    let member = member_container(pod).filter(|it| !it.image_id.is_empty())?;
+    let member = member_container(pod).filter(|container| !container.image_id.is_empty())?;
     let image = member.image_id.rsplit('@').next()?;
     Some(format!("{} {image}", pod.annotations().get(DIGEST_ANNOTATION)?))
 }

@@ -13,15 +13,20 @@ use crate::resource::status::{from_kubernetes_time, to_kubernetes_time};
 /// Dates when a pod was created and deleted, and when its conditions and containers have changed.
 pub(crate) fn date_pod(times: &mut FutureTimes, pod: &mut Pod, now: Timestamp) {
     date_metadata(times, &mut pod.metadata, now);
+
     let Some(status) = &mut pod.status else { return };
     for condition in status.conditions.iter_mut().flatten() {
         date(times, condition.last_transition_time.as_mut(), 0, now);
     }
+
     let containers =
         status.container_statuses.iter_mut().chain(&mut status.init_container_statuses);
-    for state in containers.flatten().flat_map(|it| it.state.iter_mut().chain(&mut it.last_state)) {
-        date(times, state.running.as_mut().and_then(|it| it.started_at.as_mut()), 0, now);
-        date(times, state.terminated.as_mut().and_then(|it| it.finished_at.as_mut()), 0, now);
+    for state in containers
+        .flatten()
+        .flat_map(|container| container.state.iter_mut().chain(&mut container.last_state))
+    {
+        date(times, state.running.as_mut().and_then(|running| running.started_at.as_mut()), 0, now);
+        date(times, state.terminated.as_mut().and_then(|ended| ended.finished_at.as_mut()), 0, now);
     }
 }
 
@@ -64,10 +69,11 @@ mod tests {
             "metadata": {"deletionTimestamp": next_year, "deletionGracePeriodSeconds": 600},
             "status": {"phase": "Running", "containerStatuses": [container]},
         });
+
         let mut times = FutureTimes::default();
         let seen = [1000, 1600, 2000].map(|second| {
-            let (mut pod, now) =
-                (serde_json::from_value(pod.clone()).unwrap(), Timestamp(second * 1000));
+            let mut pod = serde_json::from_value(pod.clone()).unwrap();
+            let now = Timestamp(second * 1000);
             date_pod(&mut times, &mut pod, now);
             let is_overdue = is_termination_overdue(&pod, now);
             pod.metadata.deletion_timestamp = None;

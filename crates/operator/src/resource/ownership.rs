@@ -51,25 +51,29 @@ impl ClusterObject {
     /// The uid of an owner reference does not count, and a reference is not required, because a
     /// restore of the namespace and `--cascade=orphan` leave objects with an old one or with none.
     pub fn owns<K: Resource<DynamicType = ()>>(&self, object: &K) -> bool {
-        let (cluster, labels) = (self.name_any(), object.labels());
+        let cluster = self.name_any();
+        let labels = object.labels();
         let has_label = [CLUSTER_LABEL, BACKUP_LABEL, TRIAL_LABEL]
             .iter()
-            .any(|it| labels.get(*it) == Some(&cluster));
-        let is_marked = labels.get(MANAGED_BY_LABEL).is_some_and(|it| it == MANAGER)
+            .any(|label| labels.get(*label) == Some(&cluster));
+        let is_marked = labels.get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
             || labels.contains_key(NODE_LABEL)
             || object.annotations().contains_key(PLACE_ANNOTATION);
-        let controller = object.owner_references().iter().find(|it| it.controller == Some(true));
-        let by_controller = || controller.map_or(has_label && is_marked, |it| self.is_named_by(it));
+        let controller =
+            object.owner_references().iter().find(|owner| owner.controller == Some(true));
+        let by_controller =
+            || controller.map_or(has_label && is_marked, |owner| self.is_named_by(owner));
+
         // The names in the status have a random part, so nobody else has chosen one of them.
-        let mut places = self.status.iter().flat_map(|it| it.places.values());
+        let mut places = self.status.iter().flat_map(|status| status.places.values());
         let name = object.name_any();
         match &*K::kind(&()) {
             // Data and keys may be put back by a tool that stays their controller.
             "PersistentVolumeClaim" => {
-                has_label && is_marked || places.any(|it| it.volume.as_ref() == Some(&name))
+                has_label && is_marked || places.any(|place| place.volume.as_ref() == Some(&name))
             }
             "Secret" => has_label || by_controller(),
-            "Pod" => by_controller() || places.any(|it| it.pod == name),
+            "Pod" => by_controller() || places.any(|place| place.pod == name),
             _ => by_controller(),
         }
     }
@@ -81,8 +85,9 @@ impl ClusterObject {
     /// Whether an object has no controller, or an earlier resource of this name.
     pub(crate) fn needs_adoption<K: Object>(&self, object: &K) -> bool {
         let mut controllers =
-            object.owner_references().iter().filter(|it| it.controller == Some(true));
-        controllers.all(|it| self.is_named_by(it) && Some(&it.uid) != self.metadata.uid.as_ref())
+            object.owner_references().iter().filter(|owner| owner.controller == Some(true));
+        controllers
+            .all(|owner| self.is_named_by(owner) && Some(&owner.uid) != self.metadata.uid.as_ref())
     }
 
     /// Whether a reference is to this resource, or to an earlier one of its name.
@@ -128,12 +133,16 @@ mod tests {
             "metadata": {"name": "shop", "uid": "new"}, "status": {"places": {"shop-0": place}},
         }))
         .unwrap();
+
         let owner = |version: &str, kind: &str, name: &str, uid: &str| json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true}]);
         let ours = |name, uid| owner(API_VERSION, KIND, name, uid);
         let namesake = owner("etcd.example.org/v1", KIND, "shop", "1");
         let tool = owner("example.org/v1", "Restore", "nightly", "1");
         let labels = |name: &str| json!({CLUSTER_LABEL: name, MANAGED_BY_LABEL: MANAGER});
-        let (all, none, null) = ([true; 4], [false; 4], Value::Null);
+        let all = [true; 4];
+        let none = [false; 4];
+        let null = Value::Null;
+
         // The verdicts are for a Service, a pod, a claim and a Secret.
         for (what, name, labels, owners, expected) in [
             ("as it was made", "x", labels("shop"), ours("shop", "new"), all),

@@ -14,7 +14,8 @@ pub(crate) fn check(spec: &ClusterSpec) -> Result<(), SpecError> {
         check_list::<Volume>("spec.podTemplate.volumes", &pod.volumes)?;
         check_list::<VolumeMount>("spec.podTemplate.volumeMounts", &pod.volume_mounts)?;
     }
-    let clients = spec.network_policy.as_ref().map_or(&[][..], |it| &it.clients);
+
+    let clients = spec.network_policy.as_ref().map_or(&[][..], |policy| &policy.clients);
     check_list::<NetworkPolicyPeer>("spec.networkPolicy.clients", clients)
 }
 
@@ -22,7 +23,8 @@ fn check_list<T: DeserializeOwned + Serialize>(at: &str, items: &[Value]) -> Res
     for (n, item) in items.iter().enumerate() {
         let fix = "write it as `kubectl explain` describes it";
         let typed = T::deserialize(item)
-            .map_err(|it| SpecError::at(format!("{at}[{n}]"), it.to_string(), fix))?;
+            .map_err(|error| SpecError::at(format!("{at}[{n}]"), error.to_string(), fix))?;
+
         // A selector whose only field is misspelled would select everything.
         if let Some(path) = find_dropped_field(item, &json!(typed)) {
             return Err(SpecError::at(
@@ -39,13 +41,13 @@ fn find_dropped_field(given: &Value, kept: &Value) -> Option<String> {
     match given {
         Value::Null => None,
         _ if kept.is_null() => Some(String::new()),
-        Value::Object(fields) => fields
-            .iter()
-            .find_map(|(key, it)| Some(format!(".{key}{}", find_dropped_field(it, &kept[key])?))),
+        Value::Object(fields) => fields.iter().find_map(|(key, field)| {
+            Some(format!(".{key}{}", find_dropped_field(field, &kept[key])?))
+        }),
         Value::Array(items) => items
             .iter()
             .enumerate()
-            .find_map(|(n, it)| Some(format!("[{n}]{}", find_dropped_field(it, &kept[n])?))),
+            .find_map(|(n, item)| Some(format!("[{n}]{}", find_dropped_field(item, &kept[n])?))),
         _ => None,
     }
 }
@@ -56,9 +58,9 @@ mod tests {
 
     #[test]
     fn a_misspelled_selector_is_refused_and_an_empty_one_is_not() {
-        let check = |it| {
-            check_list::<NetworkPolicyPeer>("clients", &[json!({"podSelector": it})])
-                .map_err(|it| it.path)
+        let check = |selector| {
+            check_list::<NetworkPolicyPeer>("clients", &[json!({"podSelector": selector})])
+                .map_err(|error| error.path)
         };
         assert_eq!(check(json!({})), Ok(()));
         assert_eq!(

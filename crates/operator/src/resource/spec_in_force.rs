@@ -140,7 +140,9 @@ impl ClusterObject {
 
     /// A valid spec that says where the members are, and changes nothing.
     fn spec_for_observation(&self) -> ClusterSpec {
-        let (written, status) = (&self.spec, self.status_or_empty());
+        let written = &self.spec;
+        let status = self.status_or_empty();
+
         let least = ClusterSpec {
             replicas: written.replicas.or(Some(1)),
             paused: Some(true),

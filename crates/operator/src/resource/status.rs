@@ -254,7 +254,7 @@ pub struct MemberStatus {
     /// The state of the node in one word: Healthy, Starting, Stopped, Silent, Stalled, `NoLeader`,
     /// `DataGone` or Unknown.
     #[serde(default)]
-    #[schemars(with = "String", transform = |it: &mut Schema| drop(it.remove("default")))]
+    #[schemars(with = "String", transform = |schema: &mut Schema| drop(schema.remove("default")))]
     pub health: NodeHealth,
     /// The version that the member runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -385,13 +385,13 @@ impl std::fmt::Display for Phase {
 impl ClusterStatus {
     /// Whether the operator says that it cannot tell if a quorum answers.
     pub fn is_unobserved(&self) -> bool {
-        self.condition("Available").is_some_and(|it| it.status == "Unknown")
+        self.condition("Available").is_some_and(|condition| condition.status == "Unknown")
     }
 
     /// The number of healthy voters. Unlike `readyReplicas`, it leaves out those whose data is gone.
     pub fn healthy_voters(&self) -> usize {
-        let voters = self.members.iter().filter(|it| it.role == Some(Role::Voter));
-        voters.filter(|it| it.health == NodeHealth::Healthy).count()
+        let voters = self.members.iter().filter(|member| member.role == Some(Role::Voter));
+        voters.filter(|member| member.health == NodeHealth::Healthy).count()
     }
 
     /// The fields that the operator has to remember, in the form that the planner uses.
@@ -423,7 +423,7 @@ impl ClusterStatus {
 
     /// Whether the condition of this type is set and true.
     pub fn is_true(&self, kind: &str) -> bool {
-        self.condition(kind).is_some_and(|it| it.status == "True")
+        self.condition(kind).is_some_and(|condition| condition.status == "True")
     }
 
     /// Sets `about` from the phase and the condition `Ready`.
@@ -486,6 +486,7 @@ mod tests {
             let held = status.condition("Available").expect("set");
             (held.reason.clone(), from_kubernetes_time(&held.last_transition_time).0)
         };
+
         assert_eq!(set(condition("True", "Quorum", 1000)), ("Quorum".to_owned(), 1000));
         assert_eq!(set(condition("True", "AllHealthy", 2000)), ("AllHealthy".to_owned(), 1000));
         assert_eq!(set(condition("False", "NoQuorum", 3000)), ("NoQuorum".to_owned(), 3000));
@@ -518,6 +519,7 @@ mod tests {
         });
         let place = NodePlace { pod: "c-0-abcde".to_owned(), ..NodePlace::default() };
         status.places.insert(NodeName::from("c-0"), place);
+
         let text = serde_json::to_string(&status).expect("JSON");
         assert_eq!(serde_json::from_str::<ClusterStatus>(&text).expect("read"), status, "{text}");
         let written = serde_json::to_value(&status).expect("JSON");
@@ -539,6 +541,7 @@ mod tests {
         };
         let mut status =
             ClusterStatus { founding: Some(founding.clone()), ..ClusterStatus::default() };
+
         let record = status.record();
         assert_eq!(record.founding, Some(founding.clone()));
         status.set_record(ClusterRecord::default());

@@ -26,6 +26,7 @@ pub(super) fn serialize_with_dates<T: Serialize, S: Serializer>(
             _ => {}
         }
     }
+
     let mut value = serde_json::to_value(value).map_err(S::Error::custom)?;
     add_dates(&mut value);
     value.serialize(to)

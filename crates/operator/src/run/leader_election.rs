@@ -45,6 +45,7 @@ pub(super) async fn run_while_leader(
         controller::run(clients, options, metrics, wait_for_shutdown_request(shutdown)).await;
         return Ok(());
     };
+
     let candidate = Candidate {
         kube: health.follow(&clients.kube),
         namespace: namespace.clone(),
@@ -55,6 +56,7 @@ pub(super) async fn run_while_leader(
     let manager = candidate.new_manager().await?;
     let (sender, mut is_leader) = watch::channel(false);
     let task = tokio::spawn(hold_lease(candidate, manager, health, sender));
+
     loop {
         tokio::select! {
             changed = is_leader.changed() => if changed.is_err() { break },
@@ -63,6 +65,7 @@ pub(super) async fn run_while_leader(
         if !*is_leader.borrow_and_update() {
             continue;
         }
+
         tracing::info!(lease = name, "this operator acts");
         leads.set(1);
         let mut lost = is_leader.clone();
@@ -76,6 +79,7 @@ pub(super) async fn run_while_leader(
             }
         };
         controller::run(clients, options, Arc::clone(&metrics), until).await;
+
         leads.set(0);
         metrics.remove_all_clusters();
         tracing::info!(lease = name, "this operator acts no more");
@@ -83,6 +87,7 @@ pub(super) async fn run_while_leader(
             break;
         }
     }
+
     // When this receiver is dropped, the task releases the Lease and ends.
     drop(is_leader);
     task.await.unwrap_or(Ok(()))
@@ -117,9 +122,11 @@ impl Candidate {
         let api = Api::<Lease>::namespaced(self.kube.clone(), &self.namespace);
         let lease = api.get(&self.name).await?;
         let renewed_at =
-            lease.spec.and_then(|it| it.renew_time?.0.as_millisecond().try_into().ok());
-        let is_misdated = renewed_at.is_some_and(|it| Timestamp(it).is_in_future(Clock.now()));
-        let version = lease.metadata.resource_version.filter(|_| is_misdated);
+            lease.spec.and_then(|spec| spec.renew_time?.0.as_millisecond().try_into().ok());
+        let is_misdated =
+            renewed_at.is_some_and(|millis| Timestamp(millis).is_in_future(Clock.now()));
+        let version = if is_misdated { lease.metadata.resource_version } else { None };
+
         if version.is_some() && version == self.misdated_version {
             tracing::warn!("the Lease is freed: its time lies in the future, and nobody renews it");
             let patch = json!({
@@ -178,15 +185,17 @@ async fn hold_lease(
             }
         }
     };
+
     // Another operator may take a Lease that was not renewed in time, whatever this one has last read.
     let expire = async {
         loop {
             let acts = *holder_changes.borrow_and_update()
                 && health.was_written_within(LEASE_SECONDS, Clock.steady_now());
-            is_leader.send_if_modified(|it| std::mem::replace(it, acts) != acts);
+            is_leader.send_if_modified(|acted| std::mem::replace(acted, acts) != acts);
             let _ = tokio::time::timeout(EXPIRY_CHECK_INTERVAL, holder_changes.changed()).await;
         }
     };
+
     tokio::select! {
         () = follow => {}
         () = expire => {}

@@ -27,17 +27,17 @@ struct Calls {
 impl LeaseHealth {
     /// A client whose calls are followed.
     pub(super) fn follow(&self, kube: &kube::Client) -> kube::Client {
-        let (health, inner) = (self.clone(), kube.clone());
+        let health = self.clone();
+        let inner = kube.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (health, inner) = (health.clone(), inner.clone());
+            let health = health.clone();
+            let inner = inner.clone();
             async move {
-                let (is_write, sent_at) = (request.method() != Method::GET, Clock.steady_now());
+                let is_write = request.method() != Method::GET;
+                let sent_at = Clock.steady_now();
                 let response = inner.send(request).await;
-                health.record(
-                    is_write,
-                    response.as_ref().ok().map(|it| it.status().as_u16()),
-                    sent_at,
-                );
+                let code = response.as_ref().ok().map(|response| response.status().as_u16());
+                health.record(is_write, code, sent_at);
                 response
             }
         });
@@ -50,10 +50,11 @@ impl LeaseHealth {
         if is_write && is_success {
             calls.written_at = Some(sent_at);
         }
+
         // A Lease that is missing, or that another operator has taken first, is no failure.
         let has_failed = !is_success && !matches!(code, Some(404 | 409));
         let since = &mut calls.failing_since[usize::from(is_write)];
-        *since = since.or(Some(sent_at)).filter(|_| has_failed);
+        *since = if has_failed { since.or(Some(sent_at)) } else { None };
     }
 
     /// Forgets that writes have failed, because another operator holds the Lease and none is tried.
@@ -83,11 +84,13 @@ mod tests {
         health.record(true, Some(403), Timestamp(10_000));
         health.record(false, Some(200), Timestamp(12_000));
         health.record(true, None, Timestamp(12_000));
+
         assert_eq!(
-            [14_999, 15_000].map(|it| health.was_written_within(15, Timestamp(it))),
+            [14_999, 15_000].map(|at| health.was_written_within(15, Timestamp(at))),
             [true, false]
         );
-        assert_eq!([19_999, 20_000].map(|it| health.is_ready(Timestamp(it))), [true, false]);
+        assert_eq!([19_999, 20_000].map(|at| health.is_ready(Timestamp(at))), [true, false]);
+
         health.record(true, Some(409), Timestamp(21_000));
         assert!(
             health.is_ready(Timestamp(21_000)) && !health.was_written_within(15, Timestamp(21_000))

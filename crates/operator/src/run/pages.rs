@@ -26,6 +26,7 @@ pub(super) async fn serve_pages(listener: TcpListener, metrics: Arc<Metrics>, le
         let metrics = Arc::clone(&metrics);
         async move { metrics_response(&metrics) }
     };
+
     let pages = Router::new()
         .route(METRICS_PATH, get(text))
         .route("/healthz", get(async || "ok"))

@@ -61,21 +61,24 @@ fn is_alarm(problem: &ProblemView) -> bool {
 
 /// The problem that keeps the operator from going on, after its cause if it has one.
 pub(super) fn blocked(problems: &[ProblemView], is_done: bool) -> Option<Blocked> {
-    let ranked = problems.iter().filter_map(|it| Some((blocking_rank(it, is_done)?, it)));
-    let (_, first) = ranked.min_by_key(|it| it.0)?;
-    let is_shown = |it: &&ProblemView| {
-        it.reason == first.reason || first.caused_by.as_ref() == Some(&it.reason)
+    let ranked =
+        problems.iter().filter_map(|problem| Some((blocking_rank(problem, is_done)?, problem)));
+    let (_, first) = ranked.min_by_key(|(rank, _)| *rank)?;
+
+    let is_shown = |problem: &&ProblemView| {
+        problem.reason == first.reason || first.caused_by.as_ref() == Some(&problem.reason)
     };
     let join = |part: fn(&ProblemView) -> String| {
-        let parts = problems.iter().filter(is_shown).map(part).filter(|it| !it.is_empty());
+        let parts = problems.iter().filter(is_shown).map(part).filter(|text| !text.is_empty());
         let mut parts: Vec<_> = parts.collect();
         parts.dedup();
         parts.join("; ")
     };
+
     let effect = if is_alarm(first) { "writes are refused: " } else { "" };
     Some(Blocked {
         reason: first.reason.clone(),
-        message: format!("{effect}{}", join(|it| it.cause.clone())),
+        message: format!("{effect}{}", join(|problem| problem.cause.clone())),
         unblock: join(ProblemView::advice),
     })
 }
@@ -101,14 +104,15 @@ pub(super) fn set_conditions(status: &mut ClusterStatus, input: ConditionInput<'
         Some((blocked, _)) => (Some(true), "QuorumLost", describe(blocked)),
         None => (Some(false), "NotRequired", String::new()),
     };
-    let available = match is_available {
+    let (is_serving, availability_reason) = match is_available {
         true => (Some(true), "Quorum"),
         false if seen.members.is_unreachable() => (None, "NotObserved"),
         false => (Some(false), "NoQuorum"),
     };
+
     let mut states = vec![
         ("Ready", ready(status, input, &voters)),
-        ("Available", (available.0, available.1, voters)),
+        ("Available", (is_serving, availability_reason, voters)),
         ("Progressing", progressing(status, report)),
         ("Degraded", degraded(status, input)),
         ("Paused", paused),
@@ -117,8 +121,9 @@ pub(super) fn set_conditions(status: &mut ClusterStatus, input: ConditionInput<'
     ];
     match backup_ready(status) {
         Some(state) => states.push(("BackupReady", state)),
-        None => status.conditions.retain(|it| it.type_ != "BackupReady"),
+        None => status.conditions.retain(|condition| condition.type_ != "BackupReady"),
     }
+
     let at = (status.observed_generation, seen.now);
     for (kind, state) in states {
         set(status, kind, state, at);
@@ -161,7 +166,9 @@ pub(super) fn set_shut_down(
         Phase::Deleting => "the namespace is being deleted, and the cluster with it",
         _ => "nothing is served until spec.hibernated is false",
     };
-    let (reason, at) = (phase.to_string(), (status.observed_generation, now));
+    let reason = phase.to_string();
+    let at = (status.observed_generation, now);
+
     for Condition { type_, .. } in status.conditions.clone() {
         let is = match &*type_ {
             "StoreHealthy" | "BackupReady" => None,
@@ -190,13 +197,13 @@ fn set(
 
 /// The problem with the earliest of these kinds.
 fn first_of<'a>(problems: &'a [ProblemView], kinds: &[Kind]) -> Option<&'a ProblemView> {
-    kinds.iter().find_map(|kind| problems.iter().find(|it| it.kind() == Some(*kind)))
+    kinds.iter().find_map(|kind| problems.iter().find(|problem| problem.kind() == Some(*kind)))
 }
 
 /// A message, followed by all problems of a kind.
 fn with_all_of(kind: Kind, problems: &[ProblemView], message: String) -> String {
-    let problems = problems.iter().filter(|it| it.kind() == Some(kind));
-    problems.fold(message, |all, it| format!("{all}; {it}"))
+    let problems = problems.iter().filter(|problem| problem.kind() == Some(kind));
+    problems.fold(message, |all, problem| format!("{all}; {problem}"))
 }
 
 fn describe(blocked: &Blocked) -> String {
@@ -209,7 +216,7 @@ fn reason_of(blocked: &Blocked) -> &'static str {
 }
 
 fn present_step(status: &ClusterStatus) -> String {
-    status.operation.as_ref().map(|it| it.step.clone()).unwrap_or_default()
+    status.operation.as_ref().map(|operation| operation.step.clone()).unwrap_or_default()
 }
 
 fn ready<'a>(
@@ -227,9 +234,13 @@ fn ready<'a>(
             with_all_of(Kind::OnlyMember, problems, voters.to_owned()),
         );
     }
+
     let failure = first_of(problems, &[Kind::Refused, Kind::Failing]);
-    let reason =
-        if report.is_paused { "Paused" } else { failure.map_or("UnderWay", |it| &it.reason) };
+    let reason = if report.is_paused {
+        "Paused"
+    } else {
+        failure.map_or("UnderWay", |failure| &failure.reason)
+    };
     (Some(false), reason, failure.map_or_else(|| present_step(status), ToString::to_string))
 }
 
@@ -249,13 +260,15 @@ fn degraded<'a>(
     status: &ClusterStatus,
     ConditionInput { report, problems, .. }: ConditionInput<'a>,
 ) -> State<'a> {
-    let unhealthy = report.nodes.iter().filter(|it| *it.1 != NodeHealth::Healthy);
-    let names = unhealthy.map(|it| it.0.to_string()).reduce(|all, it| format!("{all}, {it}"));
+    let unhealthy = report.nodes.iter().filter(|(_, health)| **health != NodeHealth::Healthy);
+    let names =
+        unhealthy.map(|(name, _)| name.to_string()).reduce(|all, name| format!("{all}, {name}"));
+
     let (reason, message) = match (&status.blocked, first_of(problems, &DEGRADING), names) {
         (Some(blocked), ..) => (reason_of(blocked), describe(blocked)),
-        (None, Some(it), None) => (it.reason.as_str(), it.to_string()),
-        (None, Some(it), Some(names)) => {
-            (it.reason.as_str(), format!("{it}; not healthy: {names}"))
+        (None, Some(problem), None) => (problem.reason.as_str(), problem.to_string()),
+        (None, Some(problem), Some(names)) => {
+            (problem.reason.as_str(), format!("{problem}; not healthy: {names}"))
         }
         (None, None, Some(names)) => ("NotHealthy", names),
         (None, None, None) => return (Some(false), "AllHealthy", String::new()),
@@ -265,7 +278,7 @@ fn degraded<'a>(
 
 /// Alarms have a condition of their own, because an obstacle may hide them in `status.blocked`.
 fn store_healthy(ConditionInput { problems, is_available, .. }: ConditionInput<'_>) -> State<'_> {
-    match problems.iter().find(|it| it.kind().is_some_and(Kind::is_of_store)) {
+    match problems.iter().find(|problem| problem.kind().is_some_and(Kind::is_of_store)) {
         _ if !is_available => (None, "NoQuorum", String::new()),
         Some(problem) => (Some(!is_alarm(problem)), &problem.reason, problem.to_string()),
         None => (Some(true), "NoAlarm", String::new()),

@@ -23,7 +23,8 @@ use crate::resource::status::{ClusterStatus, from_kubernetes_time};
 
 /// All that the operator knows of a cluster besides the planner's observation.
 pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> Facts {
-    let (status, problems) = (cluster.status(), &memory.problems);
+    let status = cluster.status();
+    let problems = &memory.problems;
     let refusals = cluster
         .spec_error()
         .into_iter()
@@ -35,6 +36,7 @@ pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
     } else {
         (status.hibernated && cluster.object.spec.is_hibernated()).then_some(Shutdown::Hibernation)
     };
+
     Facts {
         platform: platform(cluster),
         services: services(cluster, memory),
@@ -55,11 +57,11 @@ pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
 
 /// The names that commands need.
 pub(crate) fn platform(cluster: &Cluster) -> Platform {
-    let places = cluster.status().places.iter().filter(|(_, it)| it.started);
+    let places = cluster.status().places.iter().filter(|(_, place)| place.started);
     Platform::Kubernetes(Resource {
         namespace: cluster.names.namespace.clone(),
         name: cluster.names.cluster.clone(),
-        pods: places.map(|(node, it)| (node.clone(), it.pod.clone())).collect(),
+        pods: places.map(|(node, place)| (node.clone(), place.pod.clone())).collect(),
         endpoints: None,
     })
 }
@@ -72,7 +74,7 @@ pub(crate) fn facts_for_metrics(
 ) -> PlatformFacts {
     let operation = cluster.status().operation.as_ref();
     PlatformFacts {
-        operation_since: operation.map(|it| from_kubernetes_time(&it.since)),
+        operation_since: operation.map(|operation| from_kubernetes_time(&operation.since)),
         deadlines: backups(cluster, &memory.backup).map(|(spec, report)| report.deadlines(spec)),
         api_writes: Some(api_writes),
     }
@@ -93,11 +95,11 @@ pub(super) fn nodes_awaiting_trial<'a>(
     raw: &'a RawObservation,
 ) -> impl Iterator<Item = &'a NodeName> {
     let places = cluster.status().places.iter();
-    places.filter(move |(node, place)| needs_trial(cluster, node, place, raw)).map(|it| it.0)
+    places.filter(move |(node, place)| needs_trial(cluster, node, place, raw)).map(|(node, _)| node)
 }
 
 fn services(cluster: &Cluster, memory: &Memory) -> ServiceStatus {
-    let mut backup = memory.backup.report.as_ref().map(|it| it.status.clone());
+    let mut backup = memory.backup.report.as_ref().map(|report| report.status.clone());
     // A job that is stopped for a hibernation has no pod to look at.
     if let Some(backup) = backup.as_mut().filter(|_| memory.backup.is_suspended) {
         backup.set_fault(None);
@@ -107,11 +109,13 @@ fn services(cluster: &Cluster, memory: &Memory) -> ServiceStatus {
 
 fn kubernetes_facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> KubernetesFacts {
     let problems = &memory.problems;
-    let is_awaited =
-        |it: &(NodeName, String)| nodes_awaiting_trial(cluster, raw).any(|node| *node == it.0);
+    let is_awaited = |(unplaced, _): &(NodeName, String)| {
+        nodes_awaiting_trial(cluster, raw).any(|node| node == unplaced)
+    };
     let without_machine = of_pods(cluster, raw, interpret::scheduling_failure);
     let mut unschedulable = pod_wait_reasons(cluster, raw);
     unschedulable.retain(|node, _| without_machine.contains_key(node));
+
     KubernetesFacts {
         unplaced_successor: problems.unplaced_successor.clone().filter(is_awaited),
         taken_names: problems.taken_names.values().cloned().collect(),
@@ -121,15 +125,20 @@ fn kubernetes_facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
         only_copy: problems.update_blocked_node.clone(),
         failed_resizes: of_claims(cluster, |claim| {
             let refused = problems.refused_expansions.get(claim)?;
-            let (size, why) = (refused.size.clone(), refused.why.clone());
-            Some(FailedResize { claim: claim.clone(), size, why })
+            Some(FailedResize {
+                claim: claim.clone(),
+                size: refused.size.clone(),
+                why: refused.why.clone(),
+            })
         }),
         foreign_claims: foreign_claims(cluster, raw),
         crashes: of_pods(cluster, raw, |pod| interpret::recent_crash(pod, raw.now)),
         unschedulable,
         deleted_claims: of_claims(cluster, |name| {
             let claim = raw.claims.get(name);
-            claim.is_none_or(|it| it.metadata.deletion_timestamp.is_some()).then(|| name.clone())
+            claim
+                .is_none_or(|claim| claim.metadata.deletion_timestamp.is_some())
+                .then(|| name.clone())
         }),
         only_member: only_member(cluster, raw),
         watch_failure: problems.watch_failure.clone(),
@@ -146,13 +155,15 @@ fn of_pods<T>(
     find: impl Fn(&Pod) -> Option<T>,
 ) -> BTreeMap<NodeName, T> {
     let places = cluster.status().places.iter();
-    places.filter_map(|(node, it)| Some((node.clone(), find(raw.pods.get(&it.pod)?)?))).collect()
+    places
+        .filter_map(|(node, place)| Some((node.clone(), find(raw.pods.get(&place.pod)?)?)))
+        .collect()
 }
 
 /// What a function finds for the name of each member's claim.
 fn of_claims<T>(cluster: &Cluster, find: impl Fn(&String) -> Option<T>) -> BTreeMap<NodeName, T> {
-    let places = cluster.status().places.iter().filter(|(_, it)| it.started);
-    places.filter_map(|(node, it)| Some((node.clone(), find(it.volume.as_ref()?)?))).collect()
+    let places = cluster.status().places.iter().filter(|(_, place)| place.started);
+    places.filter_map(|(node, place)| Some((node.clone(), find(place.volume.as_ref()?)?))).collect()
 }
 
 fn version_mismatch(cluster: &Cluster, raw: &RawObservation) -> Option<VersionMismatch> {
@@ -163,12 +174,16 @@ fn version_mismatch(cluster: &Cluster, raw: &RawObservation) -> Option<VersionMi
 
 fn only_member(cluster: &Cluster, raw: &RawObservation) -> Option<OnlyMember> {
     let spec = &cluster.object.spec;
-    let is_alone = raw
-        .members
-        .known()
-        .map_or(cluster.status().voting_members == 1, |it| it.members.len() == 1);
+    let is_alone = match raw.members.known() {
+        Some(list) => list.members.len() == 1,
+        None => cluster.status().voting_members == 1,
+    };
     let is_meant_so = spec.replicas.unwrap_or(1) == 1 && spec.wants_disruption_budget();
-    (is_alone && is_meant_so).then(|| match spec.storage() {
+    if !is_alone || !is_meant_so {
+        return None;
+    }
+
+    Some(match spec.storage() {
         Storage::Volume(_) => OnlyMember::OnVolume,
         Storage::EmptyDir(_) => OnlyMember::InPod,
     })

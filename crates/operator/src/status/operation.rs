@@ -24,22 +24,24 @@ pub(super) fn operation(
     let TurnPlan { wanted, seen, step, .. } = plan;
     let failure = failure_before_ready(failures, cluster.is_ready())
         .filter(|_| *step == Step::Done && !report.is_paused);
-    let retry = failure.map(|it| ("Retrying", format!("try again: {}", it.cause())));
+    let retry = failure.map(|failure| ("Retrying", format!("try again: {}", failure.cause())));
     let between_steps = work_between_steps(cluster, plan, report, is_blocked).or(retry);
-    let ((kind, member), text) = between_steps
-        .map(|(kind, text)| ((kind, None), text))
-        .or_else(|| Some((operation_of_step(step)?, describe_step(cluster, plan))))?;
-    let same = cluster.status().operation.as_ref().filter(|it| {
-        it.kind == kind
-            && it.member == member
-            && !from_kubernetes_time(&it.since).is_in_future(seen.now)
+    let ((kind, member), text) = match between_steps {
+        Some((kind, text)) => ((kind, None), text),
+        None => (operation_of_step(step)?, describe_step(cluster, plan)),
+    };
+
+    let same = cluster.status().operation.as_ref().filter(|former| {
+        former.kind == kind
+            && former.member == member
+            && !from_kubernetes_time(&former.since).is_in_future(seen.now)
     });
     Some(Operation {
         kind: kind.to_owned(),
         step: text,
         why: (!step.is_settled()).then(|| reason_for_step(wanted, seen, step).to_owned()),
         member,
-        since: same.map_or_else(|| to_kubernetes_time(seen.now), |it| it.since.clone()),
+        since: same.map_or_else(|| to_kubernetes_time(seen.now), |former| former.since.clone()),
     })
 }
 
@@ -55,12 +57,16 @@ pub(super) fn is_routine_upkeep(
         _ => false,
     };
     let is_well = |(name, node): (&NodeName, &ObservedNode)| {
-        let is_requested =
-            seen.record.requests.get(name).is_some_and(|it| it.member == node.health.member());
+        let is_requested = seen
+            .record
+            .requests
+            .get(name)
+            .is_some_and(|request| request.member == node.health.member());
         let serves = NodeHealth::of(node) == NodeHealth::Healthy
-            || seen.upkeep.paused().any(|it| it == name);
+            || seen.upkeep.paused().any(|paused| paused == name);
         serves && wanted.nodes.contains_key(name) && !node.outdated && !is_requested
     };
+
     is_upkeep
         && report.has_quorum == Some(true)
         && report.counts.voters == wanted.nodes.len()
@@ -84,8 +90,8 @@ fn work_between_steps(
     } else if report.services.is_moving_tls() && !is_blocked {
         let text = "wait for the next stage of TLS; with OnDelete, delete one pod at a time";
         Some(("Rolling", text.to_owned()))
-    } else if let Some(it) = report.moves.as_ref().filter(|it| it.is_under_way()) {
-        Some(("Following", it.without_figures().to_string()))
+    } else if let Some(moves) = report.moves.as_ref().filter(|moves| moves.is_under_way()) {
+        Some(("Following", moves.without_figures().to_string()))
     } else if report.problem(ProblemKind::NoPlaceForSuccessor).is_none() {
         let node = nodes_awaiting_trial(cluster, raw).next()?;
         Some(("Placing", format!("find a place for the next member of {node}")))
@@ -99,11 +105,13 @@ fn describe_step(cluster: &Cluster, TurnPlan { wanted, step, raw, .. }: TurnPlan
     if !matches!(step, Step::Wait { .. }) {
         return step.to_string();
     }
+
     let text = if wanted.is_restored && cluster.status().cluster_id.is_none() {
         "wait for the first node to restore the snapshot".to_owned()
     } else {
         step.to_string()
     };
+
     let reasons = pod_wait_reasons(cluster, raw);
     let details: Vec<_> = reasons.iter().map(|(node, why)| format!("{node}: {why}")).collect();
     if details.is_empty() { text } else { format!("{text} ({})", details.join("; ")) }
@@ -113,7 +121,7 @@ fn describe_step(cluster: &Cluster, TurnPlan { wanted, step, raw, .. }: TurnPlan
 fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
     Some(match step {
         Step::Found { .. } => ("Founding", None),
-        Step::Start { nodes } => ("Starting", nodes.first().map(|n| n.member)),
+        Step::Start { nodes } => ("Starting", nodes.first().map(|start| start.member)),
         Step::Stop { member, why, .. } => match why {
             StopReason::Restart => ("Rolling", *member),
             StopReason::Retired | StopReason::FoundingGivenUp | StopReason::Silent => {

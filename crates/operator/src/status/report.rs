@@ -41,7 +41,9 @@ pub(crate) fn build_status(
     let is_idle = cluster.is_only_observed() && !matches!(plan.step, Step::Blocked { .. });
     let plan = if is_idle { TurnPlan { step: &Step::Done, ..plan } } else { plan };
     let TurnPlan { wanted, seen, step, raw } = plan;
-    let (previous, facts) = (cluster.status(), facts(cluster, memory, raw));
+
+    let previous = cluster.status();
+    let facts = facts(cluster, memory, raw);
     let report = Report::new(wanted, seen, step.clone(), &facts);
     let mut status = observed_status(cluster, memory, plan, (&facts, &report));
     match facts.shutdown {
@@ -51,6 +53,7 @@ pub(crate) fn build_status(
         }
         None => {}
     }
+
     let is_available = memory.times.availability.is_available(seen.now);
     // An election is no problem, and must not seem to end those that only a quorum shows.
     let is_election = is_available
@@ -59,24 +62,31 @@ pub(crate) fn build_status(
         && previous.observed_generation == status.observed_generation;
     let mut problems = if is_election { previous.problems.clone() } else { report.problem_views() };
     // If this status arrives, that problem is over.
-    problems.retain(|it| it.kind() != Some(ProblemKind::StatusNotWritten));
+    problems.retain(|problem| problem.kind() != Some(ProblemKind::StatusNotWritten));
     status.blocked = blocked(&problems, *step == Step::Done);
     status.operation =
         operation(cluster, &memory.failures, plan, &report, status.blocked.is_some());
+
     // The plan is made again only when an operation begins or ends, and not each time the text
     // of its step changes.
-    let [before, now] = [previous, &status].map(|it| it.operation.as_ref().map(|it| &it.kind));
+    let [before, now] = [previous, &status]
+        .map(|status| status.operation.as_ref().map(|operation| &operation.kind));
     if previous.observed_generation != status.observed_generation || before != now {
         let planned = simulate(wanted, seen, MAX_PLANNED_STEPS).into_iter();
-        let steps = planned.filter(|it| it.step != Step::Done).map(|it| match it.step {
-            Step::Blocked { .. } => it.step.describe(&report.platform),
-            _ => it.text,
-        });
+        let steps =
+            planned.filter(|planned| planned.step != Step::Done).map(|planned| {
+                match planned.step {
+                    Step::Blocked { .. } => planned.step.describe(&report.platform),
+                    _ => planned.text,
+                }
+            });
         status.plan = steps.collect();
     }
     if cluster.is_only_observed() {
-        (status.operation, status.plan) = (None, Vec::new());
+        status.operation = None;
+        status.plan = Vec::new();
     }
+
     let is_as_wanted = *step == Step::Done && status.operation.is_none()
         || cluster.is_ready() && is_routine_upkeep(plan, &report);
     status.phase = Some(phase(&status, &report, is_as_wanted));
@@ -95,35 +105,41 @@ fn observed_status(
     (facts, report): (&Facts, &Report),
 ) -> ClusterStatus {
     let TurnPlan { seen, raw, .. } = plan;
-    let (mut status, list) = (cluster.status().clone(), seen.members.known());
+    let list = seen.members.known();
+    let mut status = cluster.status().clone();
     status.observed_generation = cluster.object.metadata.generation;
-    status.cluster_id = status.founding.as_ref().and_then(|f| f.cluster).or(status.cluster_id);
+    status.cluster_id =
+        status.founding.as_ref().and_then(|founding| founding.cluster).or(status.cluster_id);
     status.replicas = u32::try_from(seen.nodes.len()).unwrap_or(u32::MAX);
     status.selector = cluster.names.label_selector();
     status.endpoints = client_endpoints(cluster, &memory.problems);
     status.members = member_statuses(cluster, memory, plan, facts);
     status.smallest_volume = smallest_volume(&status, raw);
+
     let fullest = report.quotas.values().max();
-    status.store = fullest.map(|it| store_size(*it, status.store)).or(status.store);
+    status.store = fullest.map(|sizes| store_size(*sizes, status.store)).or(status.store);
     ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
         report.services.clone();
     status.restore = status.founding.as_ref().and_then(|founding| founding.restore.clone());
     status.remains.clone_from(&memory.outage.remains);
-    status.superseded = report.is_superseded.or(status.superseded).filter(|it| *it);
+    status.superseded =
+        report.is_superseded.or(status.superseded).filter(|is_superseded| *is_superseded);
     let both_moves = report.moves.as_ref().zip(status.standby.as_ref());
     if list.is_some() && both_moves.is_none_or(|(new, old)| new.outdates(old)) {
         status.standby.clone_from(&report.moves);
     }
-    let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && m.is_serving();
+
+    let is_ready = |member: &&MemberStatus| member.role == Some(Role::Voter) && member.is_serving();
     let ready = status.members.iter().filter(is_ready).count();
     status.ready_replicas = u32::try_from(ready).unwrap_or(u32::MAX);
     if list.is_some() {
         status.voting_members = u32::try_from(report.counts.voters).unwrap_or(u32::MAX);
     }
-    let leader = list.and_then(|l| l.leader);
-    status.leader =
-        status.members.iter().find(|m| m.id.is_some() && m.id == leader).map(|m| m.name.clone());
-    let versions = raw.statuses.values().map(|s| s.version.clone());
+
+    let leader = list.and_then(|list| list.leader);
+    let leading = status.members.iter().find(|member| member.id.is_some() && member.id == leader);
+    status.leader = leading.map(|member| member.name.clone());
+    let versions = raw.statuses.values().map(|member| member.version.clone());
     status.current_version = versions.min().or(status.current_version);
     status
 }
@@ -134,21 +150,23 @@ fn member_statuses(
     TurnPlan { wanted, seen, raw, .. }: TurnPlan<'_>,
     facts: &Facts,
 ) -> Vec<MemberStatus> {
-    let listed = || seen.members.known().into_iter().flat_map(|it| &it.members);
+    let listed = || seen.members.known().into_iter().flat_map(|list| &list.members);
     let members = seen.nodes.iter().map(|(name, node)| {
-        let (id, health) = (member_of(wanted, seen, name), NodeHealth::of(node));
-        let place = cluster.place(name).filter(|it| it.started);
+        let id = member_of(wanted, seen, name);
+        let health = NodeHealth::of(node);
+        let place = cluster.place(name).filter(|place| place.started);
         // The time in the status stays, because the history starts over with each new process.
         let down_since = facts.away_since.get(name).copied().or(node.unhealthy_since);
+
         MemberStatus {
             name: name.clone(),
             id,
             incarnation: memory.incarnations.get(name).copied(),
-            role: listed().find(|it| Some(it.id) == id).map(|it| it.role),
+            role: listed().find(|member| Some(member.id) == id).map(|member| member.role),
             health,
-            version: raw.statuses.get(name).map(|it| it.version.clone()),
-            pod: place.map(|it| it.pod.clone()),
-            volume: place.and_then(|it| it.volume.clone()),
+            version: raw.statuses.get(name).map(|status| status.version.clone()),
+            pod: place.map(|place| place.pod.clone()),
+            volume: place.and_then(|place| place.volume.clone()),
             machine: facts.machines.get(name).cloned(),
             down_since: (place.is_some() && health != NodeHealth::Healthy)
                 .then(|| to_kubernetes_time(down_since.unwrap_or(seen.now))),
@@ -160,17 +178,17 @@ fn member_statuses(
 /// The size for the status. The former figure stays while it is close enough.
 fn store_size((used, quota): (u64, u64), former: Option<StoreSize>) -> StoreSize {
     let used = used.div_ceil(MIB);
-    let is_close = |it: &u64| it.abs_diff(used) <= SIZE_STEP_MIB.max(used / 10);
-    let used_mib = former.map(|it| it.used_mib).filter(is_close).unwrap_or(used);
+    let is_close = |mib: &u64| mib.abs_diff(used) <= SIZE_STEP_MIB.max(used / 10);
+    let used_mib = former.map(|size| size.used_mib).filter(is_close).unwrap_or(used);
     StoreSize { used_mib, quota_mib: quota.div_ceil(MIB) }
 }
 
 fn phase(status: &ClusterStatus, report: &Report, is_as_wanted: bool) -> Phase {
-    let is_founded = status.founding.as_ref().is_some_and(|f| f.cluster.is_some());
+    let is_founded = status.founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
     match report.step {
         _ if report.is_paused => Phase::Paused,
         _ if report.problem(ProblemKind::RecoveryRequired).is_some() => Phase::RecoveryRequired,
-        _ if report.problems.iter().any(|it| it.kind.is_obstacle()) => Phase::Blocked,
+        _ if report.problems.iter().any(|problem| problem.kind.is_obstacle()) => Phase::Blocked,
         Step::Done if status.blocked.is_some() => Phase::Blocked,
         _ if is_as_wanted && status.blocked.is_none() => Phase::Ready,
         _ if is_founded => Phase::Progressing,
@@ -185,7 +203,7 @@ fn bounded(mut problems: Vec<ProblemView>) -> Vec<ProblemView> {
         for remedy in &mut problem.remedies {
             shorten(&mut remedy.text, MAX_TEXT_BYTES);
             // A part of a command would do something else.
-            remedy.command.take_if(|it| it.len() > MAX_TEXT_BYTES);
+            remedy.command.take_if(|command| command.len() > MAX_TEXT_BYTES);
         }
     }
     problems
@@ -194,7 +212,7 @@ fn bounded(mut problems: Vec<ProblemView>) -> Vec<ProblemView> {
 /// Cuts a text to at most this many bytes, and marks the cut.
 pub(crate) fn shorten(text: &mut String, max_bytes: usize) {
     if text.len() > max_bytes {
-        let end = (0..=max_bytes - '…'.len_utf8()).rfind(|it| text.is_char_boundary(*it));
+        let end = (0..=max_bytes - '…'.len_utf8()).rfind(|at| text.is_char_boundary(*at));
         text.truncate(end.unwrap_or_default());
         text.push('…');
     }
@@ -206,9 +224,10 @@ fn client_endpoints(cluster: &Cluster, problems: &Problems) -> Vec<String> {
     if problems.taken_names.contains_key(&SupportingObject::ClientService) {
         return Vec::new();
     }
+
     let present = cluster.tls_stage().client;
-    let previous = cluster.tls_status.as_ref().and_then(|it| it.previous_stage.as_ref());
-    let modes = [present, previous.map_or(present, |it| it.client)];
+    let previous = cluster.tls_status.as_ref().and_then(|tls| tls.previous_stage.as_ref());
+    let modes = [present, previous.map_or(present, |stage| stage.client)];
     [(true, TlsMode::Disabled), (false, TlsMode::Required)]
         .into_iter()
         .filter(|(_, refusing_mode)| !modes.contains(refusing_mode))
@@ -226,22 +245,26 @@ pub(crate) fn hibernated_status(
 ) -> ClusterStatus {
     let mut status = ClusterStatus { ready_replicas: 0, leader: None, ..cluster.status().clone() };
     for member in &mut status.members {
-        (member.health, member.machine, member.down_since) = (NodeHealth::Stopped, None, None);
+        member.health = NodeHealth::Stopped;
+        member.machine = None;
+        member.down_since = None;
     }
     if let Some(backup) = &mut status.backup {
-        (backup.ready, backup.pod) = (false, None);
+        backup.ready = false;
+        backup.pod = None;
         // Its advice would be about a job that is not meant to run.
         backup.set_fault(None);
     }
+
     let phase = if is_complete { Phase::Hibernated } else { Phase::Hibernating };
     let failures = facts
         .of_reconciler
         .iter()
-        .filter(|it| matches!(it.kind, ProblemKind::Refused | ProblemKind::Failing));
+        .filter(|problem| matches!(problem.kind, ProblemKind::Refused | ProblemKind::Failing));
     let problems = hibernation_problems(facts)
         .into_iter()
         .chain(failures.cloned())
-        .map(|it| it.render(&facts.platform));
+        .map(|problem| problem.render(&facts.platform));
     ClusterStatus {
         problems: bounded(problems.collect()),
         ..shut_down(cluster, status, phase, now)
@@ -284,6 +307,7 @@ pub(crate) fn refused_status(
         blocked: blocked(std::slice::from_ref(&problem), false),
         ..cluster.status().clone()
     };
+
     let at = (cluster.object.metadata.generation, now);
     // A status that was copied together with the volumes describes another cluster.
     if status.ready_replicas > 0 {
@@ -302,11 +326,13 @@ pub(crate) fn unobserved_status(
     failures: &[Problem],
     now: Timestamp,
 ) -> ClusterStatus {
-    let shown =
-        failures.iter().filter(|it| matches!(it.kind, ProblemKind::Refused | ProblemKind::Failing));
-    let problems = bounded(shown.map(|it| it.render(&platform(cluster))).collect());
+    let shown = failures
+        .iter()
+        .filter(|problem| matches!(problem.kind, ProblemKind::Refused | ProblemKind::Failing));
+    let problems = bounded(shown.map(|problem| problem.render(&platform(cluster))).collect());
     let mut status = cluster.status().clone();
     let Some(first) = problems.first() else { return status };
+
     set_unobserved(&mut status, first, (cluster.object.metadata.generation, now));
     forget_members(&mut status);
     let phase = if status.hibernated { status.phase } else { Some(Phase::Unknown) };
@@ -323,7 +349,8 @@ pub(crate) fn unobserved_status(
 }
 
 fn forget_members(status: &mut ClusterStatus) {
-    (status.ready_replicas, status.leader) = (0, None);
+    status.ready_replicas = 0;
+    status.leader = None;
     for member in &mut status.members {
         member.health = NodeHealth::Unknown;
     }
@@ -335,7 +362,7 @@ fn with_problem(
     problem: ProblemView,
     replaced: &[ProblemKind],
 ) -> Vec<ProblemView> {
-    problems.retain(|it| it.kind().is_none_or(|kind| !replaced.contains(&kind)));
+    problems.retain(|present| present.kind().is_none_or(|kind| !replaced.contains(&kind)));
     let at = problems.iter().rposition(ProblemView::needs_person).map_or(0, |last| last + 1);
     problems.insert(at.min(MAX_PROBLEMS - 1), problem);
     bounded(problems)
@@ -359,7 +386,8 @@ mod tests {
             paper.node(2).outdated = is_outdated;
             let Paper { wanted, seen, cluster, memory, raw } = &mut paper;
             let status = build_status(cluster, memory, TurnPlan { wanted, seen, step, raw });
-            let ready = status.conditions.iter().find(|it| it.type_ == "Ready").unwrap();
+            let ready =
+                status.conditions.iter().find(|condition| condition.type_ == "Ready").unwrap();
             assert_eq!((status.phase, ready.status == "True"), (Some(phase), !is_outdated));
             assert!(status.operation.is_some());
         }
@@ -370,7 +398,7 @@ mod tests {
         let mut size = None;
         let shown = [1, 9, 10, 500, 540, 460, 400].map(|mib| {
             size = Some(store_size((mib * MIB, 2048 * MIB), size));
-            size.map(|it| it.used_mib)
+            size.map(|size| size.used_mib)
         });
         assert_eq!(shown, [1, 1, 10, 500, 500, 500, 400].map(Some));
     }

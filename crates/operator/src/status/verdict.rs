@@ -75,6 +75,7 @@ impl Verdict {
         let problems = problems(object, &checked, sighting);
         let sentence = first_line(object, &checked, &problems);
         let CheckedStatus { status, outdated, serves } = checked;
+
         let health = status.phase.map(|phase| match phase {
             _ if status.hibernated || phase == Phase::Deleting => ClusterHealth::Stopped,
             _ if status.is_unobserved() => ClusterHealth::Degraded,
@@ -84,6 +85,7 @@ impl Verdict {
             Phase::Ready if outdated.is_empty() => ClusterHealth::Healthy,
             _ => ClusterHealth::Working,
         });
+
         let stale = if sighting.is_operator_ready == Some(false) {
             Some(NO_OPERATOR)
         } else if sighting.status_failure.is_some() {
@@ -93,6 +95,7 @@ impl Verdict {
         } else {
             (!outdated.is_empty()).then_some(CONTRADICTED)
         };
+
         // The condition outlasts a lost quorum by some seconds.
         let tolerance = (serves && status.ready_replicas > 0).then(|| {
             status.healthy_voters().saturating_sub(quorum(status.voting_members as usize))
@@ -107,18 +110,23 @@ fn check_against_pods(mut status: ClusterStatus, sighting: &Sighting<'_>) -> Che
     let must_be_ready = status.phase == Some(Phase::Ready) && status.operation.is_none()
         || sighting.status_failure.is_some()
         || sighting.is_operator_ready == Some(false);
+
     let mut outdated = Vec::new();
     for member in &mut status.members {
         let Some(pods) = sighting.pods else { break };
-        let pod = pods.iter().find(|it| it.name == member.pod);
-        member.machine = pod.and_then(|it| it.machine.clone());
+        let pod = pods.iter().find(|pod| pod.name == member.pod);
+        member.machine = pod.and_then(|pod| pod.machine.clone());
         let is_unready = must_be_ready && member.role == Some(Role::Voter);
-        if member.is_serving() && pod.is_none_or(|it| is_unready && !it.is_ready) {
+        if member.is_serving() && pod.is_none_or(|pod| is_unready && !pod.is_ready) {
             member.health = if pod.is_some() { NodeHealth::Silent } else { NodeHealth::Stopped };
             outdated.push(member.name.clone());
         }
     }
-    let left = status.members.iter().filter(|it| it.role == Some(Role::Voter) && it.is_serving());
+
+    let left = status
+        .members
+        .iter()
+        .filter(|member| member.role == Some(Role::Voter) && member.is_serving());
     let has_quorum = outdated.is_empty() || left.count() >= quorum(status.voting_members as usize);
     CheckedStatus { serves: status.is_true("Available") && has_quorum, status, outdated }
 }
@@ -132,14 +140,19 @@ fn first_line(object: &ClusterObject, checked: &CheckedStatus, problems: &[Probl
         Some(phase) if outdated.is_empty() => phase.to_string(),
         Some(phase) => format!("last reported as {phase}"),
     };
+
     if let Some(alarm) =
-        status.condition("StoreHealthy").filter(|it| it.status == "False" && *serves)
+        status.condition("StoreHealthy").filter(|condition| condition.status == "False" && *serves)
     {
         return format!("{name} refuses writes ({phase}): {}", alarm.message);
     }
-    if let Some(it) = status.standby.as_ref().filter(|it| it.refuses_writes() && *serves) {
-        return format!("{name} ({phase}) is {}", it.without_figures());
+    if *serves
+        && let Some(standby) = &status.standby
+        && standby.refuses_writes()
+    {
+        return format!("{name} ({phase}) is {}", standby.without_figures());
     }
+
     let line = if status.is_unobserved() {
         format!("{name} may serve ({phase}): its state is unknown")
     } else {
@@ -150,8 +163,10 @@ fn first_line(object: &ClusterObject, checked: &CheckedStatus, problems: &[Probl
             status.voting_members
         )
     };
-    match problems.first().filter(|_| problems.iter().any(ProblemView::needs_person)) {
-        Some(first) => format!("{line}. {}.", first.title),
-        None => line,
+    match problems.first() {
+        Some(first) if problems.iter().any(ProblemView::needs_person) => {
+            format!("{line}. {}.", first.title)
+        }
+        _ => line,
     }
 }

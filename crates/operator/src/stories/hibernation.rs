@@ -15,32 +15,37 @@ impl Story {
 
 #[test]
 fn a_cluster_sleeps_and_wakes_up() {
-    let mut it = Story::new(&json!({"hibernated": true}));
-    assert_eq!(it.hibernation_step(true), HibernationStep::StopBackupJob);
-    assert_eq!(it.hibernation_step(false), HibernationStep::Record);
-    it.status().hibernated = true;
-    assert_eq!(it.hibernation_step(false), HibernationStep::StopNodes([1, 2, 3].map(node).into()));
-    it.raw.pods.clear();
-    assert_eq!(it.hibernation_step(false), HibernationStep::StopNodes(Vec::new()));
-    it.cluster.object.spec.hibernated = Some(false);
-    assert_eq!(it.hibernation_step(false), HibernationStep::Wake);
-    it.status().hibernated = false;
-    assert_eq!(it.hibernation_step(false), HibernationStep::StayAwake);
+    let mut story = Story::new(&json!({"hibernated": true}));
+    assert_eq!(story.hibernation_step(true), HibernationStep::StopBackupJob);
+    assert_eq!(story.hibernation_step(false), HibernationStep::Record);
+
+    story.status().hibernated = true;
+    assert_eq!(
+        story.hibernation_step(false),
+        HibernationStep::StopNodes([1, 2, 3].map(node).into())
+    );
+    story.raw.pods.clear();
+    assert_eq!(story.hibernation_step(false), HibernationStep::StopNodes(Vec::new()));
+
+    story.cluster.object.spec.hibernated = Some(false);
+    assert_eq!(story.hibernation_step(false), HibernationStep::Wake);
+    story.status().hibernated = false;
+    assert_eq!(story.hibernation_step(false), HibernationStep::StayAwake);
 }
 
 #[test]
 fn a_pod_stays_if_its_data_would_go_with_it() {
-    let mut it = Story::new(&json!({"hibernated": true}));
-    it.status().hibernated = true;
-    it.delete_claim("c-1-first");
-    it.status().places.get_mut(&node(2)).unwrap().volume = None;
-    assert_eq!(it.hibernation_step(false), HibernationStep::StopNodes(vec![node(3)]));
+    let mut story = Story::new(&json!({"hibernated": true}));
+    story.status().hibernated = true;
+    story.delete_claim("c-1-first");
+    story.status().places.get_mut(&node(2)).unwrap().volume = None;
+    assert_eq!(story.hibernation_step(false), HibernationStep::StopNodes(vec![node(3)]));
 }
 
 #[test]
 fn a_replacement_that_the_planner_does_not_see_yet_comes_first() {
-    let mut it = Story::new(&json!({"hibernated": true}));
-    it.request(1);
-    it.choose_successors();
-    assert_eq!(it.hibernation_step(false), HibernationStep::AwaitHealth);
+    let mut story = Story::new(&json!({"hibernated": true}));
+    story.request(1);
+    story.choose_successors();
+    assert_eq!(story.hibernation_step(false), HibernationStep::AwaitHealth);
 }

@@ -44,6 +44,7 @@ impl Story {
             "metadata": {"name": "c", "namespace": "db", "generation": 1},
             "spec": spec, "status": {"founding": founding},
         });
+
         let list = MemberList { cluster: CLUSTER_ID, members: Vec::new(), leader: None };
         let raw = RawObservation {
             now: NOW,
@@ -63,6 +64,7 @@ impl Story {
             traffic: BTreeMap::new(),
             members: ReadResult::Known(list),
         };
+
         let mut story = Story {
             cluster: Cluster::new(from_value(object).unwrap(), "image", "cluster.local"),
             raw,
@@ -74,7 +76,8 @@ impl Story {
     }
 
     fn add_voter(&mut self, id: u64) {
-        let (name, member) = (format!("c-{id}-first"), MemberId(id));
+        let name = format!("c-{id}-first");
+        let member = MemberId(id);
         let place = NodePlace {
             pod: name.clone(),
             volume: Some(name.clone()),
@@ -85,6 +88,7 @@ impl Story {
         self.status().places.insert(node(id), place);
         self.raw.pods.insert(name.clone(), pod(&name, &format!("m{id}"), &json!({})));
         self.add_claim(&name, Some(id));
+
         self.members().push(Member {
             id: member,
             name: node(id).0,
@@ -92,6 +96,7 @@ impl Story {
             client_urls: Vec::new(),
             role: Role::Voter,
         });
+
         let status = Status {
             cluster: CLUSTER_ID,
             member,

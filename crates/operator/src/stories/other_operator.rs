@@ -16,15 +16,18 @@ impl Story {
 
 #[test]
 fn a_report_is_removed_once_in_ten_minutes_however_many_checks_come_first() {
-    let (mut it, mut memory) = (Story::new(&json!({})), Memory::for_tests(NOW));
+    let mut story = Story::new(&json!({}));
+    let mut memory = Memory::for_tests(NOW);
     let problem = Problem::new(ProblemKind::TwoOperators, "another image");
-    it.status().problems.push(problem.render(&Platform::default()));
-    assert!(!it.keeps_report(&mut memory), "in a check");
-    assert!(!it.keeps_report(&mut memory), "in the fresh turn after it");
-    note_removed_report(&it.cluster, &mut memory, it.raw.now);
-    it.wait(599);
-    assert!(it.keeps_report(&mut memory), "the other operator has put it back");
-    note_removed_report(&it.cluster, &mut memory, it.raw.now);
-    it.wait(1);
-    assert!(!it.keeps_report(&mut memory));
+    story.status().problems.push(problem.render(&Platform::default()));
+    assert!(!story.keeps_report(&mut memory), "in a check");
+    assert!(!story.keeps_report(&mut memory), "in the fresh turn after it");
+
+    note_removed_report(&story.cluster, &mut memory, story.raw.now);
+    story.wait(599);
+    assert!(story.keeps_report(&mut memory), "the other operator has put it back");
+
+    note_removed_report(&story.cluster, &mut memory, story.raw.now);
+    story.wait(1);
+    assert!(!story.keeps_report(&mut memory));
 }

@@ -203,7 +203,8 @@ fn a_bootstrap_of_an_earlier_release_decides_the_defaults_unless_it_has_failed()
 
 #[test]
 fn a_cluster_of_an_earlier_release_keeps_what_it_has_and_gets_no_new_default() {
-    let (plain, with_tls) = (founded(Defaults::Former, "http"), founded(Defaults::Former, "https"));
+    let plain = founded(Defaults::Former, "http");
+    let with_tls = founded(Defaults::Former, "https");
     for (status, expected) in [
         (plain.clone(), [Disabled, Disabled]),
         (with_tls.clone(), [Required, Preferred]),
@@ -264,6 +265,7 @@ fn absent_sections_stay_in_force_until_a_written_value_ends_them() {
     });
     let ended = start_operator(&ends, &stored(&third));
     assert!(ended.spec_choice.ends_network_policy());
+
     let mut just_edited = resource(&ends, &stored(&third));
     just_edited.metadata.generation = Some(2);
     assert_eq!(just_edited.with_spec_in_force().spec.backup, None);
@@ -338,6 +340,7 @@ fn the_default_quota_of_a_restored_cluster_fits_its_data_as_far_as_its_volumes_d
         let spec = json!({"storage": {"volumeClaimTemplate": {"size": size}}, "restore": restore});
         quota(&start_operator(&spec, status))
     };
+
     let mut restored = founded(Defaults::Safe, "https");
     let id = restored["founding"]["id"].as_str().unwrap().to_owned();
     restored["founding"]["token"] = json!(format!("c-restored-{id}"));

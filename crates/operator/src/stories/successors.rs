@@ -24,7 +24,10 @@ impl Story {
         let status = with_present_successors(&self.cluster, &self.raw, || Ok(7)).unwrap();
         *self.status() = status;
         let places = self.cluster.status().places.iter();
-        places.filter(|(_, it)| it.successor.is_some()).map(|(node, _)| node.clone()).collect()
+        places
+            .filter(|(_, place)| place.successor.is_some())
+            .map(|(node, _)| node.clone())
+            .collect()
     }
 
     fn successor(&mut self, id: u64) -> &mut Successor {
@@ -72,104 +75,110 @@ fn ended(phase: &str, exit_code: i32) -> Value {
 
 /// A request for the first node, whose successor is recorded.
 fn requested() -> Story {
-    let mut it = Story::new(&json!({"replicas": 3}));
-    it.request(1);
-    assert_eq!(it.choose_successors(), [node(1)]);
-    it
+    let mut story = Story::new(&json!({"replicas": 3}));
+    story.request(1);
+    assert_eq!(story.choose_successors(), [node(1)]);
+    story
 }
 
 #[test]
 fn the_planner_sees_a_request_only_after_the_trial_has_succeeded() {
-    let mut it = requested();
-    assert_eq!(it.trials(&[]), ["begin c-1"]);
-    let starting = it.trial_pod(1, "m4", &json!({"phase": "Pending"}));
-    assert!(it.trials(&starting).is_empty() && !it.planner_sees_request(1));
-    let succeeded = it.trial_pod(1, "m4", &ended("Succeeded", 0));
-    assert_eq!(it.trials(&succeeded), ["delete the pod", "accept c-1 on m4"]);
-    it.pass_trial(1);
-    assert!(it.trials(&[]).is_empty() && it.planner_sees_request(1));
+    let mut story = requested();
+    assert_eq!(story.trials(&[]), ["begin c-1"]);
+
+    let starting = story.trial_pod(1, "m4", &json!({"phase": "Pending"}));
+    assert!(story.trials(&starting).is_empty() && !story.planner_sees_request(1));
+
+    let succeeded = story.trial_pod(1, "m4", &ended("Succeeded", 0));
+    assert_eq!(story.trials(&succeeded), ["delete the pod", "accept c-1 on m4"]);
+
+    story.pass_trial(1);
+    assert!(story.trials(&[]).is_empty() && story.planner_sees_request(1));
 }
 
 #[test]
 fn the_new_member_gets_the_place_that_was_tried() {
-    let mut it = requested();
-    it.pass_trial(1);
-    let tried = it.successor(1).place();
-    it.members().retain(|member| member.id != MemberId(1));
-    it.raw.pods.remove("c-1-first");
-    assert_eq!(it.choose_successors(), [node(1)]);
-    choose_places(&mut it.cluster, &it.raw, || Ok(8)).unwrap();
-    assert_eq!(it.cluster.place(&node(1)), Some(&tried));
+    let mut story = requested();
+    story.pass_trial(1);
+    let tried = story.successor(1).place();
+
+    story.members().retain(|member| member.id != MemberId(1));
+    story.raw.pods.remove("c-1-first");
+    assert_eq!(story.choose_successors(), [node(1)]);
+    choose_places(&mut story.cluster, &story.raw, || Ok(8)).unwrap();
+    assert_eq!(story.cluster.place(&node(1)), Some(&tried));
 }
 
 #[test]
 fn a_successor_on_the_same_machine_is_told_apart() {
-    let mut it = requested();
-    let succeeded = it.trial_pod(1, "m1", &ended("Succeeded", 0));
-    assert_eq!(it.trials(&succeeded), ["delete the pod", "accept c-1 on m1 again"]);
+    let mut story = requested();
+    let succeeded = story.trial_pod(1, "m1", &ended("Succeeded", 0));
+    assert_eq!(story.trials(&succeeded), ["delete the pod", "accept c-1 on m1 again"]);
 }
 
 #[test]
 fn a_trial_without_a_machine_is_reported_after_a_moment_and_removes_nobody() {
-    let mut it = requested();
+    let mut story = requested();
     let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
-    let waiting = it.trial_pod(1, "", &json!({"phase": "Pending", "conditions": [condition]}));
-    assert!(it.trials(&waiting).is_empty());
-    it.wait(11);
-    assert_eq!(it.trials(&waiting), ["report c-1"]);
-    assert!(!it.planner_sees_request(1));
+    let waiting = story.trial_pod(1, "", &json!({"phase": "Pending", "conditions": [condition]}));
+    assert!(story.trials(&waiting).is_empty());
+
+    story.wait(11);
+    assert_eq!(story.trials(&waiting), ["report c-1"]);
+    assert!(!story.planner_sees_request(1));
 }
 
 #[test]
 fn a_trial_that_has_failed_is_repeated_after_a_minute() {
-    let mut it = requested();
-    let failed = it.trial_pod(1, "m4", &ended("Failed", 1));
-    it.wait(11);
-    assert_eq!(it.trials(&failed), ["report c-1"]);
-    it.wait(50);
-    assert_eq!(it.trials(&failed), ["delete the pod", "report c-1"]);
+    let mut story = requested();
+    let failed = story.trial_pod(1, "m4", &ended("Failed", 1));
+    story.wait(11);
+    assert_eq!(story.trials(&failed), ["report c-1"]);
+    story.wait(50);
+    assert_eq!(story.trials(&failed), ["delete the pod", "report c-1"]);
 }
 
 #[test]
 fn a_success_counts_neither_for_long_nor_for_another_spec_nor_without_its_volume() {
     let changes: [fn(&mut Story); 3] = [
-        |it| it.wait(60),
-        |it| it.cluster.object.metadata.generation = Some(2),
-        |it| it.raw.claims.retain(|name, _| name.ends_with("-first")),
+        |story| story.wait(60),
+        |story| story.cluster.object.metadata.generation = Some(2),
+        |story| story.raw.claims.retain(|name, _| name.ends_with("-first")),
     ];
+
     for change in changes {
-        let mut it = requested();
-        it.pass_trial(1);
-        change(&mut it);
-        assert!(!it.planner_sees_request(1));
-        it.choose_successors();
-        assert_eq!(it.successor(1).tried_at, None);
-        assert_eq!(it.trials(&[]), ["begin c-1"]);
+        let mut story = requested();
+        story.pass_trial(1);
+        change(&mut story);
+        assert!(!story.planner_sees_request(1));
+        story.choose_successors();
+        assert_eq!(story.successor(1).tried_at, None);
+        assert_eq!(story.trials(&[]), ["begin c-1"]);
     }
 }
 
 #[test]
 fn voters_that_serve_take_turns_and_a_silent_one_does_not_wait() {
-    let mut it = requested();
-    it.request(2);
-    assert_eq!(it.choose_successors(), [node(1)]);
-    it.raw.statuses.remove(&node(2));
-    assert_eq!(it.choose_successors(), [node(1), node(2)]);
+    let mut story = requested();
+    story.request(2);
+    assert_eq!(story.choose_successors(), [node(1)]);
+    story.raw.statuses.remove(&node(2));
+    assert_eq!(story.choose_successors(), [node(1), node(2)]);
 }
 
 #[test]
 fn a_request_that_is_taken_back_leaves_no_successor_and_no_pod() {
-    let mut it = requested();
-    let trial = it.trial_pod(1, "m4", &json!({"phase": "Pending"}));
-    it.status().requests.clear();
-    assert!(it.choose_successors().is_empty());
-    assert_eq!(it.trials(&trial), ["delete the pod"]);
+    let mut story = requested();
+    let trial = story.trial_pod(1, "m4", &json!({"phase": "Pending"}));
+    story.status().requests.clear();
+    assert!(story.choose_successors().is_empty());
+    assert_eq!(story.trials(&trial), ["delete the pod"]);
 }
 
 #[test]
 fn a_member_without_a_volume_to_lose_needs_no_trial() {
-    let mut it = Story::new(&json!({"replicas": 3}));
-    it.request(1);
-    it.raw.claims.remove("c-1-first");
-    assert!(it.choose_successors().is_empty() && it.planner_sees_request(1));
+    let mut story = Story::new(&json!({"replicas": 3}));
+    story.request(1);
+    story.raw.claims.remove("c-1-first");
+    assert!(story.choose_successors().is_empty() && story.planner_sees_request(1));
 }

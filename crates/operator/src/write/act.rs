@@ -42,9 +42,9 @@ pub(crate) async fn record_step(
         // These write the status themselves, once they know the places.
         Step::Found { .. } | Step::Start { .. } | Step::ForgetNode { .. } => return Ok(None),
         Step::AddLearner { node, .. } => {
-            status
-                .places
-                .extend(cluster.draft_places.get(node).map(|it| (node.clone(), it.clone())));
+            if let Some(draft) = cluster.draft_places.get(node) {
+                status.places.insert(node.clone(), draft.clone());
+            }
         }
         Step::Remove { member, node, why } => {
             let mut record = status.record();
@@ -53,6 +53,7 @@ pub(crate) async fn record_step(
         }
         _ => {}
     }
+
     let refusal = writer.write_status(cluster, status).await?;
     match (&refusal, plan.step) {
         (None, Step::AddLearner { node, .. }) => drop(cluster.draft_places.remove(node)),
@@ -104,6 +105,7 @@ async fn stop_node(
     let Some(pod) = found else {
         return Ok(Outcome::Done);
     };
+
     let runs = cluster.member_of(&place);
     if let (Some(expected), Some(runs)) = (member, runs)
         && expected != runs
@@ -115,14 +117,17 @@ async fn stop_node(
     {
         return Ok(refusal);
     }
+
     if pod.metadata.deletion_timestamp.is_some() {
         return Ok(Outcome::Done);
     }
     if why == StopReason::FoundingGivenUp {
         return stop_founding_node(cluster, memory, reader, writer, plan, node, &pod).await;
     }
+
+    let annotations = pod.metadata.annotations.as_ref();
     let has_run =
-        pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(MEMBER_ID_ANNOTATION));
+        annotations.is_some_and(|annotations| annotations.contains_key(MEMBER_ID_ANNOTATION));
     if why == StopReason::Silent
         && place.volume.is_none()
         && has_run
@@ -133,12 +138,13 @@ async fn stop_node(
     if let Some(refusal) = data_loss_risk(cluster, reader, &place, seen.members.known()).await? {
         return Ok(not_now(refusal));
     }
+
     // The disruption budget of a cluster with one voter forbids every eviction, so its pod is
     // deleted directly. The interruption was announced before (safety 14).
     let voters = seen
         .members
         .known()
-        .map_or(0, |list| list.members.iter().filter(|m| m.role == Role::Voter).count());
+        .map_or(0, |list| list.members.iter().filter(|member| member.role == Role::Voter).count());
     if why != StopReason::Restart || voters == 1 {
         writer.delete_pod(cluster, &pod).await?;
         return Ok(Outcome::Done);
@@ -161,6 +167,7 @@ async fn forget_node(
             return Ok(not_now(format!("the pod {} is still there", place.pod)));
         }
     }
+
     let forget = |status: &mut ClusterStatus| {
         status.places.remove(node);
         status.requests.remove(node);
@@ -168,6 +175,7 @@ async fn forget_node(
     if let Some(refusal) = record_intent(cluster, memory, writer, plan, forget).await? {
         return Ok(refusal);
     }
+
     memory.cache.needs_pruning = true;
     Ok(Outcome::Done)
 }
@@ -180,8 +188,9 @@ async fn label_as_learner(
     node: &NodeName,
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
-    let pod = cluster.status().places.get(node).and_then(|it| raw.pods.get(&it.pod));
+    let pod = cluster.status().places.get(node).and_then(|place| raw.pods.get(&place.pod));
     let Some(pod) = pod else { return Ok(()) };
+
     let labelled =
         writer.patch_pod_metadata(cluster, pod, json!({"labels": {ROLE_LABEL: "learner"}})).await;
     // The budget counts only pods that are ready, so the repair of any other does not need the label.

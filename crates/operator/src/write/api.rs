@@ -190,7 +190,8 @@ impl Writer {
         object: &K,
         action: &'static str,
     ) -> Result<(), PodsError> {
-        let (api, params) = (self.api::<K>(), PostParams { dry_run: true, field_manager: None });
+        let api = self.api::<K>();
+        let params = PostParams { dry_run: true, field_manager: None };
         let created = with_retries(|| api.create(&params, object)).await;
         match created.map_err(PodsError::api_error(action)) {
             Err(error) if !error.is_already_exists() => Err(error),
@@ -206,16 +207,19 @@ impl Writer {
         live: Option<&K>,
         action: &'static str,
     ) -> Result<(), PodsError> {
+        let mut object = object.clone();
         // Without force, the fields of an object that somebody has just created cause a conflict.
-        let (mut object, mut params) = (object.clone(), PatchParams::apply(MANAGER));
+        let mut params = PatchParams::apply(MANAGER);
         if let Some(live) = live {
             cluster.object.check_ownership(live)?;
             // Applying would add the new owner beside the old one, and two controllers are refused.
             if !live.owner_references().is_empty() && cluster.object.needs_adoption(live) {
                 self.adopt(cluster, live).await?;
             }
-            (object.meta_mut().uid, params) = (live.uid(), params.force());
+            object.meta_mut().uid = live.uid();
+            params = params.force();
         }
+
         let applied =
             self.api::<K>().patch(&object.name_any(), &params, &Patch::Apply(&object)).await;
         self.count_write();
@@ -228,9 +232,10 @@ impl Writer {
         cluster: &Cluster,
         object: &K,
     ) -> Result<(), PodsError> {
-        let others = object.owner_references().iter().filter(|it| !cluster.object.is_named_by(it));
+        let others =
+            object.owner_references().iter().filter(|owner| !cluster.object.is_named_by(owner));
         let owners: Vec<_> = others
-            .map(|it| json!(it))
+            .map(|owner| json!(owner))
             .chain([ObjectBuilder::of(cluster).owner_reference()])
             .collect();
         self.patch_metadata(cluster, object, json!({"ownerReferences": owners}), "adopt an object")
@@ -247,7 +252,9 @@ impl Writer {
     ) -> Result<(), PodsError> {
         cluster.object.check_ownership(object)?;
         patch["metadata"]["uid"] = json!(object.uid());
-        let (api, params) = (self.api::<K>(), PatchParams::default());
+
+        let api = self.api::<K>();
+        let params = PatchParams::default();
         let patched = api.patch(&object.name_any(), &params, &Patch::Merge(patch)).await;
         self.count_write();
         patched.map(drop).map_err(PodsError::api_error(action))
@@ -316,12 +323,14 @@ impl Writer {
         if cluster.has_status(&status, Clock.steady_now()) {
             return Ok(None);
         }
+
         let object = ClusterObject { status: Some(status.clone()), ..cluster.object.clone() };
         let api = self.api::<ClusterObject>();
         let written =
             api.replace_status(&cluster.names.cluster, &PostParams::default(), &object).await;
         self.count_write();
         self.has_written_status = written.is_ok();
+
         match written {
             Ok(object) => {
                 if cluster.set_written_object(object, status, Clock.steady_now()) {
@@ -332,10 +341,10 @@ impl Writer {
                 }
                 Ok(None)
             }
-            Err(e) if has_status_code(&e, 409) || has_status_code(&e, 404) => {
+            Err(error) if has_status_code(&error, 409) || has_status_code(&error, 404) => {
                 Ok(Some(not_now("somebody else has changed the cluster's resource meanwhile")))
             }
-            Err(e) => Err(PodsError::api_error(WRITE_STATUS)(e)),
+            Err(error) => Err(PodsError::api_error(WRITE_STATUS)(error)),
         }
     }
 
@@ -389,7 +398,7 @@ impl Writer {
 /// `QUORATE_TEST_ABORT_WRITE=3` aborts it after the third write. The tests prove with this that the
 /// next operator continues from there.
 fn abort_if_test_asks(count: u64) {
-    if std::env::var("QUORATE_TEST_ABORT_WRITE").is_ok_and(|it| it == count.to_string()) {
+    if std::env::var("QUORATE_TEST_ABORT_WRITE").is_ok_and(|number| number == count.to_string()) {
         std::process::abort();
     }
 }

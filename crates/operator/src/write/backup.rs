@@ -37,14 +37,14 @@ pub(crate) async fn reconcile_backup_job(
     if has_no_job || cluster.is_only_observed() {
         return;
     }
-    match (
-        Box::pin(supervise_backup_pod(cluster, memory, reader, writer, raw)).await,
-        &mut memory.backup.report,
-    ) {
+
+    let result = Box::pin(supervise_backup_pod(cluster, memory, reader, writer, raw)).await;
+    match (result, &mut memory.backup.report) {
         (Ok(()), report) if cluster.object.spec.backup.is_none() => *report = None,
         (Ok(()), _) => {}
         (Err(error), report) => {
-            let why = error.rejection_message().map(|it| format!(": {it}")).unwrap_or_default();
+            let why =
+                error.rejection_message().map(|message| format!(": {message}")).unwrap_or_default();
             report.get_or_insert_default().fail(format!("{error} for the job{why}"));
         }
     }
@@ -57,7 +57,8 @@ async fn supervise_backup_pod(
     writer: &mut Writer,
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
-    let (wanted, now) = (wanted_backup_pod(cluster, memory, raw)?, Clock.steady_now());
+    let wanted = wanted_backup_pod(cluster, memory, raw)?;
+    let now = Clock.steady_now();
     let answers = memory.backup.address.is_some() && !memory.backup.is_silent;
     let is_current =
         memory.backup.checked.as_ref().is_some_and(|(pod, at)| {
@@ -66,29 +67,33 @@ async fn supervise_backup_pod(
     if is_current {
         return Ok(());
     }
-    (memory.backup.checked, memory.backup.address) = (Some((wanted.clone(), now)), None);
+    memory.backup.checked = Some((wanted.clone(), now));
+    memory.backup.address = None;
+
     let of_job = format!("{BACKUP_LABEL}={}", cluster.names.cluster);
     let mut pods = reader.list_owned::<Pod>(cluster, &of_job, "list pods").await?;
     for pod in &mut pods {
         date_pod(&mut memory.times.future, pod, raw.now);
     }
     pods.sort_by_key(ResourceExt::creation_timestamp);
+
     let annotation = |pod: &Pod, key| pod.annotations().get(key).cloned();
     let kept = pods.iter().position(|pod| {
-        let digest = wanted.as_ref().and_then(|it| annotation(it, DIGEST_ANNOTATION));
-        let ended_at = interpret::job_failure(pod).and_then(|it| it.1);
+        let digest = wanted.as_ref().and_then(|wanted| annotation(wanted, DIGEST_ANNOTATION));
+        let ended_at = interpret::job_failure(pod).and_then(|(_, ended_at)| ended_at);
         let is_usable = annotation(pod, DIGEST_ANNOTATION) == digest
             && ended_at.is_none_or(|at| raw.now.since(at) < MAX_BACKOFF_MS);
         pod.metadata.deletion_timestamp.is_none() && is_usable
     });
-    let kept = kept.map(|at| pods.remove(at));
+    let kept = kept.map(|index| pods.remove(index));
     note_backup_pod(cluster, &mut memory.backup, kept.as_ref());
+
     for pod in &pods {
         writer.delete_pod(cluster, pod).await?;
     }
     match (wanted, kept) {
         // The former job stores its last changes first, and may have the volume of the store.
-        (Some(pod), None) if pods.iter().all(|it| is_termination_overdue(it, raw.now)) => {
+        (Some(pod), None) if pods.iter().all(|former| is_termination_overdue(former, raw.now)) => {
             writer.create_pod(cluster, &pod, "create a pod").await.map(drop)
         }
         (Some(wanted), Some(pod)) => {
@@ -106,7 +111,11 @@ async fn supervise_backup_pod(
 fn note_backup_pod(cluster: &Cluster, backup: &mut BackupJob, pod: Option<&Pod>) {
     let is_founded = cluster.status().cluster_id.is_some();
     let has_job = is_founded && cluster.object.spec.backup.is_some();
-    let Some(report) = backup.report.as_mut().filter(|_| has_job) else { return };
+    if !has_job {
+        return;
+    }
+    let Some(report) = &mut backup.report else { return };
+
     report.status.pod = pod.map(ResourceExt::name_any);
     match (pod.and_then(interpret::job_failure), pod.and_then(pod_address)) {
         (Some((why, _)), _) => report.fail(error_in_output(&why).unwrap_or(why)),

@@ -44,21 +44,25 @@ pub(crate) async fn apply_or_delete_budget(
     let SupportingObjectInputs { budgeted_members, must_all_pods_stay, .. } = inputs;
     let name = cluster.names.cluster.clone();
     let live = reader.get::<PodDisruptionBudget>(&name, "read the budget").await?;
+
     if cluster.object.spec.wants_disruption_budget() {
-        let current = live.as_ref().and_then(|it| match it.spec.as_ref()?.min_available {
+        let current = live.as_ref().and_then(|budget| match budget.spec.as_ref()?.min_available {
             Some(IntOrString::Int(min_available)) => usize::try_from(min_available).ok(),
             _ => None,
         });
-        let is_founded = cluster.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
+        let is_founded =
+            cluster.status().founding.as_ref().is_some_and(|founding| founding.cluster.is_some());
         let target = usize::try_from(cluster.object.spec.replicas.unwrap_or(1)).unwrap_or(1);
         let min_available = match budgeted_members {
             Some(members) if must_all_pods_stay => members,
             Some(members) => quorum(members),
-            None => current.filter(|_| is_founded).unwrap_or_else(|| quorum(target)),
+            None if is_founded => current.unwrap_or_else(|| quorum(target)),
+            None => quorum(target),
         };
+
         let budget = ObjectBuilder::of(cluster).disruption_budget(min_available)?;
         apply_if_changed_from(cluster, memory, writer, &budget, live.as_ref()).await?;
-    } else if let Some(budget) = live.filter(|it| cluster.object.owns(it)) {
+    } else if let Some(budget) = live.filter(|budget| cluster.object.owns(budget)) {
         writer.delete(cluster, &budget, "delete the budget").await?;
     }
     Ok(())
@@ -76,14 +80,18 @@ pub(crate) async fn detect_budget_conflict(
         Ok(budgets) => budgets,
         // An older installation does not have the permission to list budgets. Then the conflict
         // is noticed when an eviction is refused.
-        Err(e) if e.status_code() == Some(403) => return Ok(()),
-        Err(e) => return Err(e),
+        Err(error) if error.status_code() == Some(403) => return Ok(()),
+        Err(error) => return Err(error),
     };
+
     let mut found = None;
     for place in cluster.status().places.values() {
         let Some(pod) = raw.pods.get(&place.pod) else { continue };
-        let selecting: Vec<_> =
-            budgets.iter().filter(|it| selects(it, pod)).map(ResourceExt::name_any).collect();
+        let selecting: Vec<_> = budgets
+            .iter()
+            .filter(|budget| selects(budget, pod))
+            .map(ResourceExt::name_any)
+            .collect();
         if selecting.len() > 1 {
             found = Some(BudgetConflict { pod: place.pod.clone(), budgets: selecting });
             break;
@@ -110,6 +118,7 @@ pub(crate) async fn evict_pod(
         writer.delete_pod(cluster, pod).await?;
         return Ok(Outcome::Done);
     }
+
     match error.status_code() {
         Some(404) => Ok(Outcome::Done),
         Some(429 | 409) => {
@@ -141,13 +150,15 @@ async fn is_eviction_blocked_by_probes(
 ) -> Result<bool, PodsError> {
     let raw = read_raw_observation(cluster, memory, reader).await?;
     let Some(list) = raw.members.known() else { return Ok(false) };
-    let voters: Vec<_> = list.members.iter().filter(|m| m.role == Role::Voter).collect();
+    let voters: Vec<_> = list.members.iter().filter(|member| member.role == Role::Voter).collect();
+
     let mut serving = 0;
     let mut has_stale_probe = false;
     for (name, place) in cluster.status().places.iter().filter(|(name, _)| *name != node) {
         let Some(pod) = raw.pods.get(&place.pod) else { continue };
-        let answer = raw.statuses.get(name).filter(|it| it.leader.is_some());
-        let votes = answer.is_some_and(|it| voters.iter().any(|m| m.id == it.member));
+        let answer = raw.statuses.get(name).filter(|status| status.leader.is_some());
+        let votes =
+            answer.is_some_and(|status| voters.iter().any(|voter| voter.id == status.member));
         if votes && pod.metadata.deletion_timestamp.is_none() {
             serving += 1;
             let unready = interpret::unready_since(pod);

@@ -35,10 +35,11 @@ pub(crate) async fn delete_volumes(
     kube: &kube::Client,
     object: &ClusterObject,
 ) -> Result<Vec<String>, PodsError> {
-    let (claims, action) =
-        (api_beside::<PersistentVolumeClaim>(kube, object), "delete the cluster's volumes");
+    let claims = api_beside::<PersistentVolumeClaim>(kube, object);
+    let action = "delete the cluster's volumes";
     let of_cluster =
         ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", object.name_any()));
+
     let mut kept = Vec::new();
     for claim in claims.list(&of_cluster).await.map_err(PodsError::api_error(action))?.items {
         if goes_with_cluster(object, &claim) {

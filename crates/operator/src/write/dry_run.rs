@@ -34,29 +34,39 @@ pub(crate) async fn try_next_pods(
 ) {
     let generation = cluster.object.metadata.generation;
     let is_active = seen.members.known().is_some() && !cluster.object.spec.is_paused();
-    let tries = seen.nodes.iter().filter(|_| is_active).filter_map(|(name, node)| {
+    let tries = seen.nodes.iter().filter_map(|(name, node)| {
+        if !is_active {
+            return None;
+        }
         let place = cluster.status().places.get(name)?;
-        let last = memory.dry_runs.get(name).filter(|it| it.generation == generation);
-        let requested = seen.record.requests.get(name).and_then(|it| it.member);
-        let is_replaced = node.data_gone || requested.is_some_and(|it| Some(it) == place.member);
+        let last = memory.dry_runs.get(name).filter(|run| run.generation == generation);
+
+        let requested = seen.record.requests.get(name).and_then(|request| request.member);
+        let is_replaced =
+            node.data_gone || requested.is_some_and(|member| Some(member) == place.member);
         // All clusters can be queued for an upgrade at once, so each asks when its turn has come.
         let is_restarted = node.outdated
-            && (!seen.rollout.is_queued || last.is_some_and(|it| it.refusal.is_some()));
+            && (!seen.rollout.is_queued || last.is_some_and(|run| run.refusal.is_some()));
         let is_due =
             matches!(node.process, Process::Running { .. }) && (is_replaced || is_restarted);
-        let present = raw.pods.get(&place.pod).filter(|_| is_due)?;
+        if !is_due {
+            return None;
+        }
+
+        let present = raw.pods.get(&place.pod)?;
         Some(async move {
-            if let Some(last) = last.filter(|it| seen.now.since(it.at) < DRY_RUN_VALIDITY_MS) {
+            if let Some(last) = last.filter(|run| seen.now.since(run.at) < DRY_RUN_VALIDITY_MS) {
                 return Ok((name.clone(), last.clone()));
             }
             let result = try_next_pod(cluster, writer, wanted, seen, name, place, present).await;
             let refusal = match result {
                 Err(error) if error.is_unanswered() => return Err(error),
-                result => result.err().map(|it| it.with_cause()),
+                result => result.err().map(|error| error.with_cause()),
             };
             Ok((name.clone(), DryRun { generation, at: Clock.steady_now(), refusal }))
         })
     });
+
     let tries: Vec<_> = tries.collect();
     if tries.is_empty() {
         drop(tries);
@@ -78,16 +88,20 @@ async fn try_next_pod(
     present: &Pod,
 ) -> Result<(), PodsError> {
     let config = ObjectBuilder::of(cluster).pod_config(member_config(cluster, wanted, seen, node));
-    let founding = cluster.status().founding.as_ref().map(|it| it.id);
+    let founding = cluster.status().founding.as_ref().map(|founding| founding.id);
     let start = PodStart { founding, member: cluster.member_of(place), ..PodStart::default() };
     let map = ObjectBuilder::of(cluster).config_map(place, &config)?;
     let pod = ObjectBuilder::of(cluster).pod(node, place, &config, &map.name_any(), start)?;
+
     if !writer.exists::<ConfigMap>(cluster, &map).await? {
         writer.create_in_dry_run(&map, "create a configuration").await?;
     }
     let admitted = writer.create_pod_in_dry_run(cluster, &pod, "create a pod").await;
     let Err(error) = admitted else { return Ok(()) };
+
     // The present pod counts against a quota until it is stopped.
-    let fits = error.rejection_message().and_then(|it| fits_quota(it, |it| pod_usage(present, it)));
+    let fits = error
+        .rejection_message()
+        .and_then(|why| fits_quota(why, |resource| pod_usage(present, resource)));
     if fits == Some(true) { Ok(()) } else { Err(error) }
 }

@@ -36,20 +36,25 @@ pub(crate) async fn stop_founding_node(
     node: &NodeName,
     pod: &Pod,
 ) -> Result<Outcome, PodsError> {
-    let founding = cluster.status().founding.clone().filter(|it| it.cluster.is_none());
-    let Some(founding) = founding.filter(|_| !cluster.is_founding_given_up()) else {
+    let founding = cluster.status().founding.clone();
+    let founding =
+        founding.filter(|founding| founding.cluster.is_none() && !cluster.is_founding_given_up());
+    let Some(founding) = founding else {
         return writer.delete_pod(cluster, pod).await.map(|()| Outcome::Done);
     };
-    let (raw, places) =
-        (read_raw_observation(cluster, memory, reader).await?, cluster.status().places.clone());
+
+    let raw = read_raw_observation(cluster, memory, reader).await?;
+    let places = cluster.status().places.clone();
     let is_old = pod.metadata.creation_timestamp.as_ref().is_none_or(|at| {
         let limit = wanted.remediation.unhealthy_seconds.saturating_mul(1000);
         raw.now.since(interpret::to_timestamp(&at.0)) >= limit
     });
-    let is_due = is_old || seen.nodes.get(node).is_some_and(|it| it.outdated);
-    let is_idle = |node: &NodeName| places.get(node).is_some_and(|it| has_never_run(it, &raw));
+    let is_due = is_old || seen.nodes.get(node).is_some_and(|observed| observed.outdated);
+    let is_idle =
+        |node: &NodeName| places.get(node).is_some_and(|place| has_never_run(place, &raw));
+
     let idle = match StuckFounding::judge(&founding, is_idle, is_due) {
-        StuckFounding::GiveUp(idle) => idle.and_then(|it| raw.pods.get(&places.get(it)?.pod)),
+        StuckFounding::GiveUp(idle) => idle.and_then(|name| raw.pods.get(&places.get(name)?.pod)),
         StuckFounding::Restart => {
             return writer.delete_pod(cluster, pod).await.map(|()| Outcome::Done);
         }
@@ -59,6 +64,7 @@ pub(crate) async fn stop_founding_node(
             )));
         }
     };
+
     if let Some(pod) = idle
         && !writer.delete_pod_if_unchanged(cluster, pod).await?
     {
@@ -95,6 +101,7 @@ pub(crate) async fn restore_record_from_volumes(
     if raw.claims.is_empty() || cluster.status().is_recovering() {
         return Ok(());
     }
+
     check_single_cluster(raw)?;
     let Some((founding, places)) = founding_and_places_on_volumes(raw) else {
         return Ok(check_unfinished_restore(cluster, raw)?);
@@ -103,11 +110,13 @@ pub(crate) async fn restore_record_from_volumes(
         return give_up_founding(cluster, writer, founding.id).await.map(drop);
     }
     check_volume_origin(cluster, &founding)?;
+
     if cluster.object.spec.restore.is_some() && founding.cluster.is_some() {
         let message = "spec.restore is not used, because the volumes of this name hold data, \
                        from which the members start; to restore, choose another name";
         problems.notice = Some(Notice { reason: "NotRestored", message: message.to_owned() });
     }
+
     let status = status_on_volumes(cluster, founding, places, raw);
     cluster.choose_spec_for(status.clone());
     if writer.write_status(cluster, status).await?.is_none() {

@@ -33,6 +33,7 @@ pub(crate) async fn hibernate(
         memory.backup.is_suspended =
             matches!(step, HibernationStep::StopBackupJob | HibernationStep::Record);
     }
+
     let refusal = match step {
         HibernationStep::StayAwake | HibernationStep::StopBackupJob => None,
         HibernationStep::AwaitHealth => {
@@ -71,11 +72,13 @@ async fn stop_nodes(
     if let Some(refusal) = writer.write_status(cluster, status).await? {
         return Ok(Some(refusal));
     }
+
     // An unchanged status is not written, so nothing has shown yet that the record still stands.
     if !nodes.is_empty() && !reader.is_cluster_object_current(cluster).await? {
         return Ok(Some(not_now("somebody else has changed the cluster's resource meanwhile")));
     }
-    for place in nodes.iter().filter_map(|it| cluster.status().places.get(it)) {
+
+    for place in nodes.iter().filter_map(|node| cluster.status().places.get(node)) {
         if let Some(pod) = raw.pods.get(&place.pod)
             && data_loss_risk(cluster, reader, place, None).await?.is_none()
         {

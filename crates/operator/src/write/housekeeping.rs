@@ -6,7 +6,7 @@
 //! create a cluster. A stamp is a file beside a node's data that says which member the data belongs
 //! to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::ResourceExt;
@@ -46,6 +46,7 @@ pub(crate) async fn do_housekeeping(
 ) {
     let TurnPlan { seen, raw, .. } = plan;
     record_incarnations(cluster, memory, raw);
+
     // A policy that requires a label refuses every other change of an object that lacks it.
     chore!(memory, chores::INHERITED_METADATA, apply_inherited_metadata(cluster, writer, raw));
     // This is done even while the cluster is paused, because a pause is not meant to let its
@@ -54,11 +55,13 @@ pub(crate) async fn do_housekeeping(
     if cluster.object.spec.is_paused() {
         return;
     }
+
     chore!(memory, chores::RECORD, update_record(cluster, memory, writer, plan));
     chore!(memory, Work::REQUESTS, take_up_requests(cluster, memory, reader, writer, plan));
     // The Service for clients selects pods by these labels, so they come first.
     chore!(memory, chores::POD_LABELS, mark_pods_with_role_and_member(cluster, writer, seen, raw));
     Box::pin(apply_supporting_objects(cluster, memory, reader, writer, plan)).await;
+
     chore!(
         memory,
         chores::VOLUME_NOTES,
@@ -67,6 +70,7 @@ pub(crate) async fn do_housekeeping(
     chore!(memory, chores::TLS_NOTES, annotate_with_tls(cluster, &memory.tls, writer, raw));
     chore!(memory, chores::PROTECTION_NOTES, annotate_with_protections(cluster, writer, raw));
     chore!(memory, chores::SERVING_NOTES, record_serving_pods(cluster, writer, seen, raw));
+
     // The rest deletes or replaces by what the status says, and so needs that to be current.
     if memory.failures.last(chores::RECORD).is_some() {
         return;
@@ -95,6 +99,7 @@ async fn update_record(
     membership::record_cluster_id(&mut record, seen.members.known());
     memory.times.history.record_times.drop_expired(&mut record, seen.now);
     status.set_record(record);
+
     record_founding_member_ids(cluster, &mut status);
     status.deleted_volumes = deleted_volumes(cluster, seen, raw);
     memory.upgrades.record_admission(&cluster.object, &mut status.rollout, seen.now);
@@ -105,9 +110,10 @@ async fn update_record(
 /// ID of a founding member is derived from its peer URL, which a later change of the spec may
 /// change.
 fn record_founding_member_ids(cluster: &Cluster, status: &mut ClusterStatus) {
-    if status.founding.as_ref().is_none_or(|f| f.cluster.is_none()) {
+    if status.founding.as_ref().is_none_or(|founding| founding.cluster.is_none()) {
         return;
     }
+
     for place in status.places.values_mut() {
         if place.started && place.member.is_none() {
             place.member = cluster.member_of(place);
@@ -132,17 +138,20 @@ async fn mark_pods_with_role_and_member(
             continue;
         };
         let role = if votes { "voter" } else { "learner" };
+
         // A stamp is written before the first start of the engine, so it proves that the member
         // has run only once a quorum has answered.
-        let report = raw.reports.get(&node).filter(|_| seen.members.known().is_some());
+        let has_quorum = seen.members.known().is_some();
+        let report = if has_quorum { raw.reports.get(&node) } else { None };
         let stamp = report.and_then(|report| report.stamp.as_ref());
-        let ran = stamp.filter(|it| Some(it.member) == member).map(|it| it.member.to_string());
-        let has = |of: &Option<BTreeMap<String, String>>, key: &str| {
-            of.as_ref().and_then(|it| it.get(key)).cloned()
-        };
-        let is_up_to_date =
-            ran.is_none() || has(&pod.metadata.annotations, MEMBER_ID_ANNOTATION) == ran;
-        if has(&pod.metadata.labels, ROLE_LABEL).is_none_or(|is| is != role) || !is_up_to_date {
+        let ran = stamp
+            .filter(|stamp| Some(stamp.member) == member)
+            .map(|stamp| stamp.member.to_string());
+
+        let has_member =
+            ran.is_none() || pod.annotations().get(MEMBER_ID_ANNOTATION) == ran.as_ref();
+        let has_role = pod.labels().get(ROLE_LABEL).is_some_and(|label| label == role);
+        if !has_role || !has_member {
             let mut metadata = json!({"labels": {ROLE_LABEL: role}});
             if let Some(ran) = ran {
                 metadata["annotations"] = json!({MEMBER_ID_ANNOTATION: ran});
@@ -167,9 +176,11 @@ async fn delete_unused_pods(
             writer.delete_pod(cluster, pod).await?;
         }
     }
+
     if seen.members.known().is_none() {
         return Ok(());
     }
+
     let places = cluster.status().places.clone();
     let in_use: BTreeSet<_> = places.values().map(|place| &place.pod).collect();
     let unused: Vec<_> = raw.pods.iter().filter(|(name, _)| !in_use.contains(name)).collect();
@@ -180,8 +191,9 @@ async fn delete_unused_pods(
             writer.delete_pod(cluster, pod).await?;
         }
     }
+
     for (node, place) in &places {
-        let ended = raw.pod_states.get(node).is_some_and(|s| s.process == Process::Stopped);
+        let ended = raw.pod_states.get(node).is_some_and(|state| state.process == Process::Stopped);
         if let Some(pod) = raw.pods.get(&place.pod)
             && ended
             && is_member_removed(cluster, place, raw)
@@ -205,6 +217,7 @@ pub(crate) async fn prune_configs_and_volumes(
     if !cache.needs_pruning || !reader.is_cluster_object_current(cluster).await? {
         return Ok(());
     }
+
     let selector = cluster.names.label_selector();
     let pods = reader.list::<Pod>(&selector, "list pods").await?;
     let used: BTreeSet<String> = pods.iter().flat_map(config_maps_of).collect();
@@ -213,6 +226,7 @@ pub(crate) async fn prune_configs_and_volumes(
             writer.delete(cluster, &map, "delete a configuration").await?;
         }
     }
+
     prune_volumes(cluster, writer, raw).await?;
     cache.needs_pruning = false;
     Ok(())
@@ -220,15 +234,15 @@ pub(crate) async fn prune_configs_and_volumes(
 
 /// The ConfigMaps that a pod uses.
 fn config_maps_of(pod: &Pod) -> Vec<String> {
-    let containers = pod.spec.iter().flat_map(|s| &s.containers);
-    let sources = containers.flat_map(|c| c.env_from.iter().flatten());
-    sources.filter_map(|s| Some(s.config_map_ref.as_ref()?.name.clone())).collect()
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let sources = containers.flat_map(|container| container.env_from.iter().flatten());
+    sources.filter_map(|source| Some(source.config_map_ref.as_ref()?.name.clone())).collect()
 }
 
 /// Records which data directory each node's member has.
 pub(crate) fn record_incarnations(cluster: &Cluster, memory: &mut Memory, raw: &RawObservation) {
     for (node, place) in &cluster.status().places.clone() {
-        let reported = raw.reports.get(node).and_then(|w| w.incarnation);
+        let reported = raw.reports.get(node).and_then(|report| report.incarnation);
         let recorded = || interpret::volume_incarnation(raw.claims.get(place.volume.as_ref()?)?);
         match reported.or_else(recorded) {
             Some(incarnation) => drop(memory.incarnations.insert(node.clone(), incarnation)),

@@ -27,7 +27,9 @@ pub(crate) async fn apply_inherited_metadata(
     if spec.is_paused() || spec.inherited_metadata.is_none() {
         return Ok(());
     }
-    let (for_pods, for_claims) = (inherited_by_pods(spec), inherited_by_claims(spec));
+
+    let for_pods = inherited_by_pods(spec);
+    let for_claims = inherited_by_claims(spec);
     for pod in raw.pods.values() {
         add_metadata(cluster, writer, pod, &for_pods, "label a pod").await?;
     }
@@ -53,8 +55,9 @@ pub(crate) async fn complete_pod_metadata(
         annotations: template.annotations,
         ..InheritedMetadataSpec::default()
     };
+
     let places = cluster.status().places.values();
-    let pods: Vec<_> = places.filter_map(|it| raw.pods.get(&it.pod)).collect();
+    let pods: Vec<_> = places.filter_map(|place| raw.pods.get(&place.pod)).collect();
     for pod in pods {
         // Some annotations, such as AppArmor's, can be given to a new pod only.
         if let Err(error) = add_metadata(cluster, writer, pod, &wanted, "label a pod").await {
@@ -62,6 +65,7 @@ pub(crate) async fn complete_pod_metadata(
             let message = format!("the metadata of spec.podTemplate reaches only new pods: {why}");
             problems.notice.get_or_insert(Notice { reason: "Refused", message });
         }
+
         // The pod may be an orphan because this very resource has just been deleted.
         if cluster.object.needs_adoption(pod) && reader.is_cluster_object_current(cluster).await? {
             writer.adopt(cluster, pod).await?;
@@ -82,6 +86,7 @@ async fn add_metadata<K: Object>(
     {
         return Ok(());
     }
+
     let metadata = json!({"labels": wanted.labels, "annotations": wanted.annotations});
     writer.patch_metadata(cluster, object, metadata, action).await
 }
@@ -94,6 +99,7 @@ fn contains_all(present: &BTreeMap<String, String>, wanted: &BTreeMap<String, St
 fn inherited_by_pods(spec: &ClusterSpec) -> InheritedMetadataSpec {
     let mut all = spec.inherited_metadata();
     let Some(template) = &spec.pod_template else { return all };
+
     for (inherited, own) in
         [(&mut all.labels, &template.labels), (&mut all.annotations, &template.annotations)]
     {

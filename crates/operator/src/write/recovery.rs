@@ -39,6 +39,7 @@ pub(crate) async fn follow_recovery(
     if cluster.object.spec.is_paused() {
         return Ok(false);
     }
+
     if cluster.status().is_recovering() && cluster.status().founding.is_none() {
         // Another operator may have founded the new cluster since this status was read.
         if !reader.is_cluster_object_current(cluster).await? {
@@ -49,6 +50,7 @@ pub(crate) async fn follow_recovery(
     if cluster.status().is_recovering() && plan.seen.members.known().is_some() {
         unlist_former_pods(cluster, &mut memory.problems, writer, plan.raw).await;
     }
+
     let Some(request) = request else { return Ok(false) };
     let is_ended = match check_request(cluster, &memory.outage, plan, &request) {
         Ok(Some(recovery)) => {
@@ -79,7 +81,7 @@ async fn unlist_former_pods(
 ) {
     let mut still_listed = Vec::new();
     for (name, pod) in &raw.pods {
-        let is_in_use = cluster.status().places.values().any(|it| it.pod == *name);
+        let is_in_use = cluster.status().places.values().any(|place| place.pod == *name);
         let unlabel = json!({"labels": {CLUSTER_LABEL: null}});
         if !is_in_use
             && pod.metadata.deletion_timestamp.is_some()
@@ -88,6 +90,7 @@ async fn unlist_former_pods(
             still_listed.push(name.as_str());
         }
     }
+
     // This is no error of the turn, because the recovered cluster has to get its other members.
     if !still_listed.is_empty() {
         let message = format!(
@@ -109,7 +112,8 @@ async fn end_founding(
     recovery: Recovery,
 ) -> Result<bool, PodsError> {
     let former = cluster.status().clone();
-    let failed_attempt = former.founding.filter(|it| it.cluster.is_none()).map(|it| it.id);
+    let failed_attempt =
+        former.founding.filter(|founding| founding.cluster.is_none()).map(|founding| founding.id);
     let message = format!("cluster {} is ended; its volumes are kept", recovery.former_cluster);
     let status = ClusterStatus {
         about: former.about,
@@ -127,8 +131,10 @@ async fn end_founding(
     if writer.write_status(cluster, status).await?.is_some() {
         return Ok(false);
     }
+
     memory.problems.notice = Some(Notice { reason: "Recovering", message });
-    (memory.outage, memory.times) = (Outage::default(), StateTimes::default());
+    memory.outage = Outage::default();
+    memory.times = StateTimes::default();
     memory.backup.report = cluster.status().backup.clone().map(BackupReport::new);
     memory.problems.store = None;
     cluster.draft_places.clear();
@@ -144,17 +150,18 @@ async fn remove_former_members(
 ) -> Result<(), PodsError> {
     for pod in raw.pods.values() {
         // Without ready pods, a Service falls back on terminating ones that it selects.
-        if pod.labels().get(ROLE_LABEL).is_some_and(|it| it == "voter") {
+        if pod.labels().get(ROLE_LABEL).is_some_and(|role| role == "voter") {
             writer
                 .patch_pod_metadata(cluster, pod, json!({"labels": {ROLE_LABEL: "learner"}}))
                 .await?;
         }
         writer.delete_pod(cluster, pod).await?;
     }
+
     for claim in raw.claims.values() {
         if !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION) {
             let now = raw.now.0.to_string();
-            let id = volume_data_owner(claim).map(|it| it.cluster);
+            let id = volume_data_owner(claim).map(|owner| owner.cluster);
             let annotations = json!({SET_ASIDE_AT_ANNOTATION: now, KEPT_ANNOTATION: id});
             writer.annotate_volume(cluster, claim, annotations).await?;
         }

@@ -65,6 +65,7 @@ pub(crate) async fn found_cluster(
             return Ok(not_now(format!("{node} was started before")));
         }
     }
+
     let drafts = cluster.draft_places.clone();
     let recorded = founding.clone();
     let record = |status: &mut ClusterStatus| {
@@ -81,6 +82,7 @@ pub(crate) async fn found_cluster(
     if let Some(refusal) = record_intent(cluster, memory, writer, plan, record).await? {
         return Ok(refusal);
     }
+
     // If a quota or a webhook refuses one pod, the others are created all the same.
     let mut first_error = None;
     for node in nodes {
@@ -106,7 +108,7 @@ fn founding_config(
 ) -> NodeConfig {
     let mut config = render::node_config(&wanted_with_node(cluster, wanted, node), &[], node, "");
     config.initial_cluster =
-        founding.nodes.iter().map(|(n, url)| (n.0.clone(), url.clone())).collect();
+        founding.nodes.iter().map(|(name, url)| (name.0.clone(), url.clone())).collect();
     config.initial_cluster_state = InitialState::New;
     config.initial_cluster_token.clone_from(&founding.token);
     config
@@ -147,8 +149,11 @@ pub(crate) async fn start_nodes(
     let TurnPlan { wanted, seen, .. } = plan;
     let members = seen.members.known().map_or(&[][..], |list| &list.members);
     let is_new_voter = |id: MemberId| {
-        members.iter().any(|m| m.id == id && m.role == Role::Voter && !m.is_started())
+        members
+            .iter()
+            .any(|member| member.id == id && member.role == Role::Voter && !member.is_started())
     };
+
     let drafts = cluster.draft_places.clone();
     let record = |status: &mut ClusterStatus| {
         for StartNode { node, member, .. } in nodes {
@@ -168,13 +173,16 @@ pub(crate) async fn start_nodes(
     if let Some(refusal) = record_intent(cluster, memory, writer, plan, record).await? {
         return Ok(refusal);
     }
+
     let mut outcome = not_now("the kubelet starts these again");
     let mut first_error = None;
     for StartNode { node, member, replaces } in nodes {
         cluster.draft_places.remove(node);
         let founding = cluster.status().founding.clone();
-        let at_barrier = founding.as_ref().filter(|f| {
-            f.cluster.is_none() && f.started.contains(node) && seen.members.known().is_none()
+        let at_barrier = founding.as_ref().filter(|founding| {
+            founding.cluster.is_none()
+                && founding.started.contains(node)
+                && seen.members.known().is_none()
         });
         let (config, start) = if let Some(founding) = at_barrier {
             let start = PodStart { founding: Some(founding.id), ..PodStart::default() };
@@ -185,14 +193,14 @@ pub(crate) async fn start_nodes(
                 Some(id) => Some(*id),
                 None => former_member_on_volume(cluster, reader, node, *member).await?,
             };
-            let founding = founding.map(|f| f.id);
-            let entry = members.iter().find(|m| m.id == *member);
-            let is_learner = entry.is_some_and(|m| m.role == Role::Learner);
-            (
-                config,
-                PodStart { founding, member: Some(*member), replaces, is_learner, is_first: false },
-            )
+            let founding = founding.map(|founding| founding.id);
+            let entry = members.iter().find(|entry| entry.id == *member);
+            let is_learner = entry.is_some_and(|entry| entry.role == Role::Learner);
+            let start =
+                PodStart { founding, member: Some(*member), replaces, is_learner, is_first: false };
+            (config, start)
         };
+
         let creation =
             create_node_objects(cluster, memory, reader, writer, node, (config, start), plan.raw);
         match Box::pin(creation).await {
@@ -219,10 +227,12 @@ async fn create_node_objects(
 ) -> Result<bool, PodsError> {
     let has_quorum = raw.members.known().is_some();
     let Some(place) = cluster.status().places.get(node).cloned() else { return Ok(false) };
+
     let config = ObjectBuilder::of(cluster).pod_config(config);
     let found = reader.get::<Pod>(&place.pod, "read a pod").await?;
     if let Some(pod) = found {
-        let (check, now) = (&memory.operator_check, Clock.now());
+        let check = &memory.operator_check;
+        let now = Clock.now();
         if is_pod_obsolete(cluster, check, &pod, &place, (&config, start), has_quorum, now)
             && data_loss_risk(cluster, reader, &place, None).await?.is_none()
         {
@@ -230,6 +240,7 @@ async fn create_node_objects(
         }
         return Ok(false);
     }
+
     let founding = cluster.status().founding.clone();
     let claim = ObjectBuilder::of(cluster).volume_claim(
         node,
@@ -240,6 +251,7 @@ async fn create_node_objects(
     if let Some(claim) = claim {
         Box::pin(create_volume(cluster, reader, writer, &claim, raw)).await?;
     }
+
     let map = ObjectBuilder::of(cluster).config_map(&place, &config)?;
     writer.create_if_absent::<ConfigMap>(cluster, &map, "create a configuration").await?;
     let map = map.metadata.name.unwrap_or_default();

@@ -32,11 +32,13 @@ pub(crate) async fn take_up_requests(
 ) -> Result<(), PodsError> {
     for annotation in [REPLACE_ANNOTATION, IN_PLACE_ANNOTATION, CANCEL_ANNOTATION] {
         let Some(node) = cluster.object.annotations().get(annotation).cloned() else { continue };
-        let (node, mut status) = (NodeName(node), cluster.status().clone());
+        let node = NodeName(node);
+        let mut status = cluster.status().clone();
         match refuse_request(cluster, reader, annotation, &node, plan).await {
             None => record_request(&mut status, annotation, node, plan),
             refusal => memory.problems.notice = refusal,
         }
+
         if writer.write_status(cluster, status).await?.is_none() {
             writer.remove_request(cluster, annotation).await?;
         }
@@ -61,13 +63,21 @@ async fn refuse_request(
         );
         return Some(Notice { reason: "UnknownNode", message });
     }
-    let place = cluster.place(node).filter(|_| annotation == IN_PLACE_ANNOTATION)?;
+
+    if annotation != IN_PLACE_ANNOTATION {
+        return None;
+    }
+    let place = cluster.place(node)?;
     let name = machine_of(raw.pods.get(&place.pod)?)?;
+    if !is_cordoned(reader, &name).await {
+        return None;
+    }
+
     let message = format!(
         "{node} is not replaced in place, because its machine {name} is cordoned; uncordon it, \
          or use {REPLACE_ANNOTATION}"
     );
-    is_cordoned(reader, &name).await.then_some(Notice { reason: NO_PLACE, message })
+    Some(Notice { reason: NO_PLACE, message })
 }
 
 /// Records, tries and gives up successors. A trial that fails is reported, and stops no repair.
@@ -81,15 +91,18 @@ pub(crate) async fn place_successors(
     if raw.members.known().is_none() {
         return Ok(());
     }
+
     let status = with_present_successors(cluster, raw, random)?;
     memory.cache.needs_pruning |= status.places != cluster.status().places;
     if writer.write_status(cluster, status).await?.is_some() {
         return Ok(());
     }
+
     memory.problems.unplaced_successor = None;
     if !cluster.has_successors() && !memory.cache.needs_pruning {
         return Ok(());
     }
+
     let trials = format!("{TRIAL_LABEL}={}", cluster.names.cluster);
     let pods = reader.list_owned::<Pod>(cluster, &trials, "list pods").await?;
     let problems = &mut memory.problems;
@@ -110,9 +123,10 @@ pub(crate) async fn place_successors(
                 }
                 let mut status = cluster.status().clone();
                 if let Some(next) =
-                    status.places.get_mut(&node).and_then(|it| it.successor.as_mut())
+                    status.places.get_mut(&node).and_then(|place| place.successor.as_mut())
                 {
-                    (next.machine, next.tried_at) = (machine, Some(raw.now));
+                    next.machine = machine;
+                    next.tried_at = Some(raw.now);
                 }
                 writer.write_status(cluster, status).await?;
             }
@@ -130,13 +144,15 @@ async fn begin_trial(
     next: &Successor,
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
-    let (token, founding) = (cluster.cluster_token(), cluster.status().founding.as_ref());
+    let token = cluster.cluster_token();
+    let founding = cluster.status().founding.as_ref();
     if let Some(mut claim) =
         ObjectBuilder::of(cluster).volume_claim(node, &next.place(), &token, founding)?
     {
         claim.labels_mut().insert(TRIAL_LABEL.to_owned(), cluster.names.cluster.clone());
         create_volume(cluster, reader, writer, &claim, raw).await?;
     }
+
     let pod = ObjectBuilder::of(cluster).trial_pod(node, next)?;
     writer.create_pod_if_absent(cluster, &pod, "create a trial pod").await.map(drop)
 }

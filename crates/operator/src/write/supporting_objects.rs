@@ -38,34 +38,36 @@ pub(crate) async fn apply_supporting_objects(
     TurnPlan { wanted, seen, step, raw }: TurnPlan<'_>,
 ) {
     // While the member list cannot be read, the last known number applies.
+    let applied = memory.cache.supporting_objects_applied;
     let budgeted_members = budgeted_members(wanted, seen)
-        .or_else(|| memory.cache.supporting_objects_applied.and_then(|it| it.0.budgeted_members));
+        .or_else(|| applied.and_then(|(inputs, _)| inputs.budgeted_members));
     let has_deleted_volumes_in_use =
         cluster.status().places.values().any(|place| is_volume_being_deleted(place, raw));
-    let pauses_member = matches!(step, Step::Upkeep(it) if it.paused_member().is_some())
+    let pauses_member = matches!(step, Step::Upkeep(upkeep) if upkeep.paused_member().is_some())
         || seen.upkeep.paused().next().is_some();
     let now = SupportingObjectInputs {
         generation: cluster.object.metadata.generation,
         budgeted_members,
         must_all_pods_stay: has_deleted_volumes_in_use || pauses_member,
     };
+
     let interval = if memory.problems.taken_names.is_empty() {
         SUPPORTING_OBJECTS_RECHECK_MS
     } else {
         TAKEN_NAME_RECHECK_MS
     };
-    let applied = memory.cache.supporting_objects_applied;
     let failures = &memory.failures;
     let is_retry_due = SUPPORTING_OBJECTS
         .iter()
-        .any(|it| failures.last(*it).is_some() && failures.pause(*it).is_zero());
-    if !is_retry_due
+        .any(|work| failures.last(*work).is_some() && failures.pause(*work).is_zero());
+    let is_current = !is_retry_due
         && applied.is_some_and(|(then, at)| {
             then == now && !is_recheck_due(cluster, memory, reader, at, interval)
-        })
-    {
+        });
+    if is_current {
         return;
     }
+
     for (object, work) in [
         (SupportingObject::ServiceAccount, chores::SERVICE_ACCOUNT),
         (SupportingObject::PeerService, chores::PEER_SERVICE),
@@ -94,7 +96,8 @@ async fn apply_object(
     let result = match object {
         SupportingObject::ServiceAccount => {
             let template = cluster.object.spec.pod_template.as_ref();
-            let has_own_account = template.is_some_and(|it| it.service_account_name.is_some());
+            let has_own_account =
+                template.is_some_and(|template| template.service_account_name.is_some());
             let account = ObjectBuilder::of(cluster).service_account()?;
             match apply_if_changed(cluster, memory, reader, writer, &account).await {
                 Err(PodsError::NameTaken(_)) if has_own_account => Ok(()),
@@ -121,7 +124,7 @@ async fn apply_object(
 
 /// Whether an object may still be as an earlier generation of the spec has made it.
 fn is_retrying(memory: &Memory) -> bool {
-    SUPPORTING_OBJECTS.iter().any(|it| memory.failures.last(*it).is_some())
+    SUPPORTING_OBJECTS.iter().any(|work| memory.failures.last(*work).is_some())
 }
 
 /// Remembers whether the name of an object is taken, and returns any other error.
@@ -153,9 +156,14 @@ async fn apply_client_service(
         memory.problems.refused_client_service = None;
         return Ok(());
     };
+
     // What refuses both Services is no matter of `spec.clientService`.
     let is_only_one = memory.failures.last(chores::PEER_SERVICE).is_none();
-    let Some(why) = error.rejection_message().filter(|_| is_only_one) else { return Err(error) };
+    if !is_only_one {
+        return Err(error);
+    }
+    let Some(why) = error.rejection_message() else { return Err(error) };
+
     let fix = "change this field, or the quota or policy that refuses it";
     let refusal = SpecError::at("spec.clientService", why, fix);
     memory.problems.refused_client_service = Some(refusal);
@@ -182,7 +190,8 @@ pub(crate) async fn apply_if_changed_from<K: Object>(
     object: &K,
     live: Option<&K>,
 ) -> Result<(), PodsError> {
-    let (name, generation) = (object.name_any(), cluster.object.metadata.generation);
+    let name = object.name_any();
+    let generation = cluster.object.metadata.generation;
     let last_applied = memory.cache.supporting_objects_applied;
     let is_changed =
         last_applied.is_some_and(|(then, _)| then.generation != generation) || is_retrying(memory);
@@ -190,16 +199,18 @@ pub(crate) async fn apply_if_changed_from<K: Object>(
         &serde_json::to_value(object).unwrap_or_default(),
         &serde_json::to_value(live).unwrap_or_default(),
     );
+
     // After a change of the spec the object is applied in any case, which also removes fields
     // that the spec no longer sets. Once is enough, however often another object is tried.
     let is_current = memory.cache.applied_generations.get(&name) == Some(&generation);
     if is_applied && (!is_changed || is_current) {
         return Ok(());
     }
+
     writer.apply(cluster, object, live, "apply an object that pods need").await?;
-    if !is_applied
-        && !is_changed
-        && last_applied.is_some()
+
+    let was_changed_by_hand = !is_applied && !is_changed && last_applied.is_some();
+    if was_changed_by_hand
         && name == cluster.names.client_service()
         && memory.problems.refused_client_service.is_none()
         && !memory.problems.taken_names.contains_key(&SupportingObject::ClientService)
@@ -232,6 +243,7 @@ pub(crate) async fn reconcile_network_policy(
         }
         None => Ok(()),
     };
+
     let refusal = result.as_ref().err().and_then(PodsError::rejection_message);
     let fix = "correct this field, or give the operator the permissions of its chart";
     memory.problems.refused_network_policy =
@@ -249,17 +261,18 @@ async fn delete_network_policy(
 ) -> Result<(), PodsError> {
     let generation = cluster.object.metadata.generation;
     let applied = memory.cache.supporting_objects_applied;
-    if applied.is_some_and(|it| it.0.generation == generation)
+    if applied.is_some_and(|(inputs, _)| inputs.generation == generation)
         && memory.failures.last(chores::NETWORK_POLICY).is_none()
     {
         return Ok(());
     }
+
     let policy = match reader.get::<NetworkPolicy>(name, "read the network policy").await {
         // An older installation lacks the permission, and so has never made a policy.
         Err(error) if error.status_code() == Some(403) => None,
         found => found?,
     };
-    if let Some(own) = policy.filter(|it| cluster.object.owns(it)) {
+    if let Some(own) = policy.filter(|policy| cluster.object.owns(policy)) {
         writer.delete(cluster, &own, "delete the network policy").await?;
     }
     Ok(())

@@ -79,11 +79,14 @@ pub(crate) async fn prepare_tls(
     let goal = cluster.tls_goal();
     cluster.tls_status = recorded_tls(cluster, raw, &goal);
     let Some(recorded) = cluster.tls_status.clone() else { return Ok(()) };
-    let is_new = cluster.status().founding.as_ref().is_none_or(|it| it.cluster.is_none());
+
+    let is_new =
+        cluster.status().founding.as_ref().is_none_or(|founding| founding.cluster.is_none());
     let is_held = cluster.object.spec.is_paused() && (is_new || !recorded.uses_tls());
     if is_held || cluster.is_only_observed() {
         return Ok(());
     }
+
     let mut status = recorded.clone();
     if is_issuer_unknown(cluster, &memory.tls.certificates.bundles) {
         let why = "spec.tls is missing, and an earlier release has not recorded its issuer; put it \
@@ -97,12 +100,14 @@ pub(crate) async fn prepare_tls(
     } else {
         memory.tls.certificates.outcome = None;
     }
+
     if is_new {
         status.stage = founding_stage(&goal, &recorded.stage, cluster.object.spec.enables_auth());
         status.previous_stage = None;
     }
     let mut status = with_tls_report(cluster, &memory.tls, status);
     status.plain_text_clients = plain_text_clients(raw);
+
     // Before a founding, the stage is written together with the founding.
     if status.stage != recorded.stage && cluster.status().founding.is_some() {
         let with_stage = ClusterStatus { tls: Some(status.clone()), ..cluster.status().clone() };
@@ -117,7 +122,8 @@ pub(crate) async fn prepare_tls(
 /// Whether a cluster of an earlier release has lost a `spec.tls` that may have named an issuer. A new CA
 /// would then shut out its clients.
 fn is_issuer_unknown(cluster: &Cluster, bundles: &Bundles) -> bool {
-    let (status, goal) = (cluster.status(), cluster.tls_goal());
+    let status = cluster.status();
+    let goal = cluster.tls_goal();
     let has_had_section = goal.uses_tls() && goal != former_default_tls();
 
     status.defaults() == Defaults::Former
@@ -157,10 +163,13 @@ pub(crate) async fn annotate_with_tls(
     let stage = json!(status.stage).to_string();
     let certificates = &tls.certificates;
     let members = certificates.bundles.0.get(&BundleName::Members);
-    let digest = members.filter(|_| !certificates.are_settled());
-    let digest = digest.map(|it| hex_digest(&json!(it.0)));
+    let digest = match members {
+        Some(bundle) if !certificates.are_settled() => Some(hex_digest(&json!(bundle.0))),
+        _ => None,
+    };
+
     for place in cluster.status().places.clone().values() {
-        if let Some(claim) = place.volume.as_ref().and_then(|it| raw.claims.get(it))
+        if let Some(claim) = place.volume.as_ref().and_then(|volume| raw.claims.get(volume))
             && claim.annotations().get(STAGE_ANNOTATION) != Some(&stage)
         {
             writer.annotate_volume(cluster, claim, json!({STAGE_ANNOTATION: stage})).await?;
@@ -183,8 +192,10 @@ async fn renew_certificates_if_due(
     raw: &RawObservation,
     is_check: bool,
 ) {
-    let (now, generation) = (Clock.steady_now(), cluster.object.metadata.generation);
+    let now = Clock.steady_now();
+    let generation = cluster.object.metadata.generation;
     let replaces = cluster.object.annotations().get(ROTATE_CA_ANNOTATION).cloned();
+
     let is_quiet =
         memory.tls.certificates.are_settled() && raw.reports.len() == cluster.status().places.len();
     let interval = if is_quiet { RECHECK_MS } else { BUSY_RECHECK_MS };
@@ -192,10 +203,11 @@ async fn renew_certificates_if_due(
     let is_watched =
         is_quiet && reader.watches.covers_secrets && cluster.object.spec.tls_issuer().is_own();
     let is_recent = memory.tls.checked.as_ref().is_some_and(|(at, of_generation, of_request)| {
-        (now.since(*at) < interval
-            || is_watched && !is_recheck_due(cluster, memory, reader, *at, interval))
-            && (*of_generation, of_request) == (generation, &replaces)
+        let is_fresh = now.since(*at) < interval
+            || is_watched && !is_recheck_due(cluster, memory, reader, *at, interval);
+        is_fresh && *of_generation == generation && *of_request == replaces
     });
+
     // The Secrets of a cluster that is not ready are polled by its fresh turns, which back off.
     let is_idle = is_quiet && cluster.status().phase == Some(Phase::Ready);
     let is_released = memory.tls.certificates.are_withheld()
@@ -203,10 +215,14 @@ async fn renew_certificates_if_due(
     if !is_released && (is_recent || is_check && !is_idle) {
         return;
     }
+
     let Some(attempt) = memory.failures.begin(chores::CERTIFICATES) else { return };
     let renewed = renew_certificates(cluster, memory, reader, writer, raw, replaces.clone()).await;
     // What needs a person is a problem of the certificates. No repair waits for any other error.
-    let renewed = renewed.map(Ok).or_else(|error| error.lasting_reason().map(Err).ok_or(error));
+    let renewed = match renewed {
+        Ok(renewal) => Ok(Ok(renewal)),
+        Err(error) => error.lasting_reason().map(Err).ok_or(error),
+    };
     let Some(outcome) = memory.failures.finish(attempt, renewed) else { return };
     memory.tls.certificates.outcome = Some(outcome);
     memory.tls.checked = Some((now, generation, replaces));
@@ -224,22 +240,26 @@ async fn renew_certificates(
     let stored: StoredSecrets = read_bundles(cluster, reader, request.bundle_names()).await?;
     let known = stored.bundles().completed_from(&memory.tls.certificates.bundles);
     use_bundles(cluster, &mut memory.tls, reader, known.clone());
+
     let issuer = read_issuer(cluster, &mut memory.tls, reader, writer, &request, replaces).await;
-    let (spec, status) = (&cluster.object.spec, cluster.status());
+    let spec = &cluster.object.spec;
+    let status = cluster.status();
     let next = issuer.and_then(|issuer| {
         let mut next = renew(&known, &issuer, &request, spec.is_paused())?;
         AuthGate::new(spec, status.auth.as_ref(), status.has_data()).withhold(&known, &mut next);
         Ok(next)
     });
+
     // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
     let bundles = next.as_ref().map_or(&known, |next| &next.bundles);
     write_bundles(cluster, writer, bundles, &stored, &mut memory.problems).await?;
     let next = next?;
-    let has_ca = |it: &Bundles| it.0.contains_key(&BundleName::Ca);
-    let had_ca = cluster.status().tls.as_ref().is_some_and(|it| it.ca.is_some());
+
+    let has_ca = |bundles: &Bundles| bundles.0.contains_key(&BundleName::Ca);
+    let had_ca = cluster.status().tls.as_ref().is_some_and(|tls| tls.ca.is_some());
     if had_ca && !has_ca(&known) && has_ca(&next.bundles) {
-        let [ca, client] =
-            [BundleName::Ca, BundleName::Client].map(|it| secret_name(&cluster.names.cluster, &it));
+        let [ca, client] = [BundleName::Ca, BundleName::Client]
+            .map(|bundle| secret_name(&cluster.names.cluster, &bundle));
         let message = format!(
             "there was no Secret {ca}, so the new CA {} was created; clients that trust only \
              the former one are about to be shut out: give them ca.crt of the Secret {client}",
@@ -247,6 +267,7 @@ async fn renew_certificates(
         );
         memory.problems.notice = Some(Notice { reason: "NewCa", message });
     }
+
     let renewal = Renewal::of(&next, &cluster.object.spec);
     use_bundles(cluster, &mut memory.tls, reader, next.bundles);
     report_missing_service_name(cluster, memory);
@@ -272,15 +293,20 @@ fn report_missing_service_name(cluster: &Cluster, memory: &mut Memory) {
 
 fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRequest {
     let mut request = request_for(&cluster.object.spec, cluster.status().defaults());
-    let (members, namespace) = (cluster.names.host_name("*"), &cluster.names.namespace);
+    let members = cluster.names.host_name("*");
+    let namespace = &cluster.names.namespace;
     let domain = &cluster.dns_domain;
     request.optional_names.push(format!("{members}.{domain}"));
     request.member_hosts.insert(members);
+
     for service in [cluster.names.client_service(), cluster.names.peer_service()] {
         let suffixes = ["", ".svc", &format!(".svc.{domain}")];
-        request.optional_names.extend(suffixes.map(|it| format!("{service}.{namespace}{it}")));
+        request
+            .optional_names
+            .extend(suffixes.map(|suffix| format!("{service}.{namespace}{suffix}")));
         request.optional_names.push(service);
     }
+
     for (node, state) in &raw.pod_states {
         match (raw.reports.get(node), &state.process) {
             (Some(report), _) => request.loaded.extend(report.tls.clone().map(Some)),
@@ -294,9 +320,10 @@ fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRe
 /// Who calls in plain text, except the members, which do so when they join.
 fn plain_text_clients(raw: &RawObservation) -> Vec<String> {
     let members: Vec<_> = raw.pods.values().filter_map(pod_address).collect();
-    let reports = raw.reports.values().filter_map(|it| it.tls.as_ref());
-    let clients: BTreeSet<_> = reports.flat_map(|it| &it.plain_text_clients).collect();
+    let reports = raw.reports.values().filter_map(|report| report.tls.as_ref());
+    let clients: BTreeSet<_> = reports.flat_map(|tls| &tls.plain_text_clients).collect();
+
     let is_member =
-        |client: &String| members.iter().any(|it| it.trim_matches(['[', ']']) == client);
-    clients.into_iter().map(ToString::to_string).filter(|it| !is_member(it)).collect()
+        |client: &String| members.iter().any(|address| address.trim_matches(['[', ']']) == client);
+    clients.into_iter().map(ToString::to_string).filter(|client| !is_member(client)).collect()
 }

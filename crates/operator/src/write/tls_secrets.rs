@@ -47,16 +47,20 @@ pub(crate) async fn write_bundles(
     for (bundle_name, bundle) in &bundles.0 {
         let name = secret_name(&cluster.names.cluster, bundle_name);
         let live = stored.0.get(bundle_name);
+
         // An immutable Secret goes without the entries for other programs, because the refusal to add them
         // would stop all renewals.
-        let is_immutable = live.is_some_and(|it| it.immutable == Some(true));
+        let is_immutable = live.is_some_and(|secret| secret.immutable == Some(true));
         let files = if is_immutable { bundle.clone() } else { secret_files(bundle_name, bundle) };
         let mut secret: Secret = to_object(
             "Secret",
             json!({"metadata": metadata_for(cluster, bundle_name, &name), "stringData": files.0}),
         )?;
         complete_client_secret(cluster, bundle_name, &mut secret);
-        secret.data.take_if(|_| is_immutable);
+        if is_immutable {
+            secret.data = None;
+        }
+
         // The CA stays with the volumes, so that clients can go on with their certificates if
         // the resource is created again.
         if *bundle_name == BundleName::Ca
@@ -66,16 +70,18 @@ pub(crate) async fn write_bundles(
             let protection = missing_argo_cd_annotations(secret.annotations());
             secret.annotations_mut().extend(protection);
         }
+
         let Some(live) = live else {
             writer.create(&secret, "write a Secret").await?;
             continue;
         };
 
         let removal = removal_of_inherited(cluster, bundle_name, &secret, live);
+        let has_data = secret.data.iter().flatten().all(|(key, value)| {
+            live.data.as_ref().is_some_and(|data| data.get(key) == Some(value))
+        });
         let is_current = bundle_of(live) == files
-            && secret.data.iter().flatten().all(|(key, value)| {
-                live.data.as_ref().is_some_and(|data| data.get(key) == Some(value))
-            })
+            && has_data
             && live.owner_references() == secret.owner_references()
             && is_applied(&json!(secret.metadata), &json!(live.metadata));
         if !is_current {
@@ -114,10 +120,15 @@ pub(crate) async fn read_issuer(
         vec![(Purpose::Server, server), (Purpose::Peer, peer), (Purpose::Root, root)]
     } else if let Some(cert_manager) = &issuer.cert_manager {
         apply_certificates(cluster, tls, reader, writer, cert_manager, request).await?;
-        request.purposes().iter().map(|it| (it.clone(), cluster.names.certificate(it))).collect()
+        request
+            .purposes()
+            .iter()
+            .map(|purpose| (purpose.clone(), cluster.names.certificate(purpose)))
+            .collect()
     } else {
         return Ok(Issuer::Own { replaces });
     };
+
     let mut given = BTreeMap::new();
     for (purpose, name) in names {
         let secret = read_secret(reader, &name).await?.ok_or_else(|| {
@@ -145,20 +156,26 @@ async fn apply_certificates(
     request: &CertificateRequest,
 ) -> Result<(), PodsError> {
     let purposes = request.purposes();
-    let objects: Vec<_> =
-        purposes.iter().map(|it| certificate_object(cluster, issuer, it, request)).collect();
-    let (digest, now) = (hex_digest(&json!(objects)), Clock.steady_now());
+    let objects: Vec<_> = purposes
+        .iter()
+        .map(|purpose| certificate_object(cluster, issuer, purpose, request))
+        .collect();
+
+    let digest = hex_digest(&json!(objects));
+    let now = Clock.steady_now();
     let applied = tls.certificates_applied.as_ref();
-    if applied.is_some_and(|(then, at)| *then == digest && now.since(*at) < REAPPLY_MS)
-        && tls.certificates.error().is_none()
-    {
+    let is_recent =
+        applied.is_some_and(|(then, at)| *then == digest && now.since(*at) < REAPPLY_MS);
+    if is_recent && tls.certificates.error().is_none() {
         return Ok(());
     }
+
     for object in objects {
         let certificate: Certificate = to_object("Certificate", object)?;
         let Err(error) = apply_certificate(cluster, reader, writer, &certificate).await else {
             continue;
         };
+
         let what = match error.api_status() {
             Some(status) if status.code == 404 => {
                 "cert-manager is not installed; install it, or choose another issuer".to_owned()
@@ -173,6 +190,7 @@ async fn apply_certificates(
         };
         return Err(CertificateError(what).into());
     }
+
     tls.certificates_applied = Some((digest, now));
     Ok(())
 }
@@ -185,6 +203,7 @@ async fn apply_certificate(
 ) -> Result<(), PodsError> {
     let name = certificate.name_any();
     let live = reader.get::<Certificate>(&name, "read a Certificate").await?;
+
     // cert-manager overwrites whatever Secret a Certificate names.
     if live.is_none()
         && let Some(secret) = read_secret(reader, &name).await?
@@ -192,5 +211,6 @@ async fn apply_certificate(
     {
         return Err(NameTaken::by(&secret).into());
     }
+
     writer.apply(cluster, certificate, live.as_ref(), "apply a Certificate").await
 }

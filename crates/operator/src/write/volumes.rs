@@ -59,14 +59,13 @@ pub(crate) async fn annotate_and_expand_volumes(
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
     for (node, place) in cluster.status().places.clone() {
-        let Some(claim) = place.volume.as_ref().and_then(|v| raw.claims.get(v)) else {
+        let Some(claim) = place.volume.as_ref().and_then(|volume| raw.claims.get(volume)) else {
             continue;
         };
         expand_volume(cluster, problems, writer, claim).await?;
-        let report = raw.reports.get(&node);
-        let Some((report, stamp)) = report.and_then(|w| Some((w, w.stamp.clone()?))) else {
-            continue;
-        };
+
+        let Some(report) = raw.reports.get(&node) else { continue };
+        let Some(stamp) = &report.stamp else { continue };
         let mut annotations = BTreeMap::from([
             (PLACE_ANNOTATION, place.pod.clone()),
             (TOKEN_ANNOTATION, cluster.cluster_token()),
@@ -75,6 +74,7 @@ pub(crate) async fn annotate_and_expand_volumes(
         ]);
         annotations.extend(report.incarnation.map(|id| (INCARNATION_ANNOTATION, id.to_string())));
         annotations.extend(stamp.founding.map(|id| (FOUNDING_ID_ANNOTATION, id.to_string())));
+
         let has = claim.metadata.annotations.clone().unwrap_or_default();
         if annotations.iter().all(|(key, value)| has.get(*key) == Some(value)) {
             continue;
@@ -123,12 +123,16 @@ async fn expand_volume(
     let (Some(present_size), Some(wanted_size)) = (present_size, wanted_size) else {
         return Ok(());
     };
+
     let name = claim.metadata.name.clone().unwrap_or_default();
-    let is_bound = claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Bound");
+    let is_bound =
+        claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
     let is_requested = requested_bytes(claim) == Some(wanted_size);
-    let (now, is_too_small) = (Clock.steady_now(), wanted_size > present_size);
-    if let Some(why) =
-        interpret::infeasible_expansion(claim).filter(|_| is_too_small && is_requested)
+    let is_too_small = wanted_size > present_size;
+    let now = Clock.steady_now();
+    if is_too_small
+        && is_requested
+        && let Some(why) = interpret::infeasible_expansion(claim)
     {
         let refused = RefusedExpansion { size: wanted.size, why, at: now };
         problems.refused_expansions.insert(name, refused);
@@ -138,11 +142,14 @@ async fn expand_volume(
         problems.refused_expansions.remove(&name);
         return Ok(());
     }
-    let is_refused =
-        |it: &RefusedExpansion| it.size == wanted.size && now.since(it.at) < EXPANSION_RETRY_MS;
+
+    let is_refused = |refused: &RefusedExpansion| {
+        refused.size == wanted.size && now.since(refused.at) < EXPANSION_RETRY_MS
+    };
     if problems.refused_expansions.get(&name).is_some_and(is_refused) {
         return Ok(());
     }
+
     let patch = json!({"spec": {"resources": {"requests": {"storage": wanted.size}}}});
     match writer.patch(cluster, claim, patch, "make a volume larger").await {
         Ok(()) => drop(problems.refused_expansions.remove(&name)),
@@ -170,19 +177,24 @@ pub(crate) async fn renew_outdated_claims(
     let Some(list) = raw.members.known() else { return Ok(()) };
     let keeps_data = matches!(cluster.object.spec.storage(), Storage::Volume(_));
     for (node, mut place) in cluster.status().places.clone() {
-        let is_new = list.members.iter().any(|it| Some(it.id) == place.member && !it.is_started());
-        let claim = place.volume.as_ref().and_then(|it| raw.claims.get(it));
+        let is_new = list
+            .members
+            .iter()
+            .any(|member| Some(member.id) == place.member && !member.is_started());
+        let claim = place.volume.as_ref().and_then(|volume| raw.claims.get(volume));
         if !is_new
             || !claim.is_some_and(was_never_bound)
             || !is_claim_outdated(cluster, &place, raw)
         {
             continue;
         }
+
         if let Some(pod) = raw.pods.get(&place.pod)
             && !writer.delete_pod_if_unchanged(cluster, pod).await?
         {
             continue;
         }
+
         place.volume = new_place(&node, random()?, None, keeps_data).volume;
         let mut status = cluster.status().clone();
         status.places.insert(node, place);
@@ -221,7 +233,9 @@ pub(crate) async fn create_volume(
     let Err(error) = writer.create_if_absent(cluster, claim, "create a volume").await else {
         return Ok(());
     };
-    if let Some(spare) = error.rejection_message().and_then(|it| claim_to_give_up(cluster, raw, it))
+
+    if let Some(spare) =
+        error.rejection_message().and_then(|why| claim_to_give_up(cluster, raw, why))
         && reader.is_cluster_object_current(cluster).await?
     {
         tracing::warn!(volume = spare.name_any(), "deleted, because a quota leaves no room");
@@ -247,11 +261,12 @@ pub(crate) async fn record_serving_pods(
     raw: &RawObservation,
 ) -> Result<(), PodsError> {
     for (name, place) in cluster.status().places.clone() {
-        let volume = place.volume.as_ref().and_then(|it| raw.usable_claim(it));
+        let volume = place.volume.as_ref().and_then(|volume| raw.usable_claim(volume));
         let present = raw.pods.get(&place.pod).and_then(setup_of);
         let Some((volume, present)) = volume.zip(present) else { continue };
-        let serves = seen.nodes.get(&name).is_some_and(|it| it.health.has_leader());
-        if served_with(&place, raw).is_none_or(|it| serves && *it != present) {
+
+        let serves = seen.nodes.get(&name).is_some_and(|node| node.health.has_leader());
+        if served_with(&place, raw).is_none_or(|served| serves && *served != present) {
             writer
                 .annotate_volume(cluster, volume, json!({SERVED_WITH_ANNOTATION: present}))
                 .await?;

@@ -88,6 +88,7 @@ pub(crate) fn pod_state(
         ended_at: None,
     };
     let Some(pod) = pod else { return pod_state };
+
     let status = pod.status.clone().unwrap_or_default();
     if let Some(report) = report {
         pod_state.process = match report.phase {
@@ -100,6 +101,7 @@ pub(crate) fn pod_state(
             return pod_state;
         }
     }
+
     if has_ended(pod) {
         let detail = describe_end(pod);
         pod_state.detail = Some(detail.clone());
@@ -107,11 +109,12 @@ pub(crate) fn pod_state(
         pod_state.exit = Some(Exit { kind: ExitKind::Killed, member, at: now, detail });
         return pod_state;
     }
+
     let main = member_container(pod);
     // An init container with `restartPolicy: Always`, as service meshes add one, is restarted beside
     // a member that keeps running.
     let mut inits = status.init_container_statuses.unwrap_or_default();
-    inits.retain(|it| !it.ready && !is_container_running(pod));
+    inits.retain(|container| !container.ready && !is_container_running(pod));
     let init_container_failure = || inits.iter().find_map(init_container_failure);
     if let Some(what) =
         inits.iter().chain(main).find_map(permanent_wait_reason).or_else(init_container_failure)
@@ -122,6 +125,7 @@ pub(crate) fn pod_state(
         pod_state.exit = Some(Exit { kind: ExitKind::BadConfig, member, at: now, detail });
         return pod_state;
     }
+
     let Some(main) = main else {
         pod_state.process = Process::Preparing;
         pod_state.detail = scheduling_failure(pod);
@@ -136,19 +140,21 @@ pub(crate) fn pod_state(
             if is_young { Process::Preparing } else { Process::Running { supervised: true } };
         return pod_state;
     }
+
     let ended = termination(&state).or_else(|| main.last_state.as_ref().and_then(termination));
     let Some((at, code, message)) = ended else {
         pod_state.process = Process::Preparing;
         // The kubelet reports a pull that hangs like any other start, so the image is named too.
-        let reason = state.waiting.and_then(|w| w.reason);
-        pod_state.detail = reason.map(|it| format!("{it}, image {}", main.image));
+        let reason = state.waiting.and_then(|waiting| waiting.reason);
+        pod_state.detail = reason.map(|reason| format!("{reason}, image {}", main.image));
         return pod_state;
     };
+
     pod_state.ended_at = Some(at);
     pod_state.last_report = message.as_deref().and_then(parse_last_report);
     pod_state.exit =
         pod_state.last_report.as_ref().and_then(|report| report.exit.clone()).or_else(|| {
-            let known = ExitKind::ALL.into_iter().find(|k| i32::from(k.code()) == code);
+            let known = ExitKind::ALL.into_iter().find(|kind| i32::from(kind.code()) == code);
             let kind =
                 if code > 128 { ExitKind::Killed } else { known.unwrap_or(ExitKind::Unknown) };
             let detail = match message {
@@ -157,7 +163,8 @@ pub(crate) fn pod_state(
             };
             Some(Exit { kind, member, at, detail })
         });
-    pod_state.detail = pod_state.exit.as_ref().map(|e| format!("{}: {}", e.kind, e.detail));
+    pod_state.detail =
+        pod_state.exit.as_ref().map(|exit| format!("{}: {}", exit.kind, exit.detail));
     pod_state
 }
 
@@ -165,25 +172,34 @@ pub(crate) fn pod_state(
 /// after the kubelet has evicted, preempted or rejected it, or has shut its machine down. The phase is
 /// `Succeeded` if all containers have exited with 0, as a member does on SIGTERM.
 pub(crate) fn has_ended(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Failed" | "Succeeded"))
+    matches!(
+        pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+        Some("Failed" | "Succeeded")
+    )
 }
 
 /// Why a pod has ended. The reason may be only in the condition of a disruption.
 fn describe_end(pod: &Pod) -> String {
     let status = pod.status.clone().unwrap_or_default();
-    let disruption = condition(pod, "DisruptionTarget").filter(|it| it.status == "True");
+    let disruption =
+        condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True");
     let reason = status.reason.or_else(|| disruption?.reason.clone()).or(status.phase);
     let message = status.message.or_else(|| disruption?.message.clone());
     format!("{}: {}", reason.unwrap_or_default(), message.as_deref().unwrap_or("the pod has ended"))
 }
 
 fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == kind)
+    pod.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
 /// The kubelet sorts the containers by name, so the first one may be a sidecar.
 fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
-    pod.status.as_ref()?.container_statuses.iter().flatten().find(|it| it.name == name)
+    pod.status
+        .as_ref()?
+        .container_statuses
+        .iter()
+        .flatten()
+        .find(|container| container.name == name)
 }
 
 pub(crate) fn member_container(pod: &Pod) -> Option<&ContainerStatus> {
@@ -199,16 +215,19 @@ pub(crate) fn age_ms(pod: &Pod, now: Timestamp) -> u64 {
 /// Why the member's container last failed, if that is recent and the pod is not ready. In a crash
 /// loop, this stays the same while the container runs again.
 pub(crate) fn recent_crash(pod: &Pod, now: Timestamp) -> Option<String> {
-    let main = member_container(pod).filter(|it| !it.ready)?;
+    let main = member_container(pod).filter(|container| !container.ready)?;
     let (at, code, message) = main.state.iter().chain(&main.last_state).find_map(termination)?;
     if code == 0 || now.since(at) > RECENT_CRASH_MS || pod.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    match message.as_deref().and_then(|it| parse_last_report(it)?.exit) {
+
+    match message.as_deref().and_then(|message| parse_last_report(message)?.exit) {
         Some(Exit { kind: ExitKind::Removed, .. }) => None,
         Some(Exit { kind, detail, .. }) => Some(format!("{kind}: {detail}")),
         // Any other message is the end of the log, which does not say why a process was killed.
-        None => message.filter(|it| it == OUT_OF_MEMORY).or(Some(format!("exit code {code}"))),
+        None => {
+            message.filter(|message| message == OUT_OF_MEMORY).or(Some(format!("exit code {code}")))
+        }
     }
 }
 
@@ -221,13 +240,16 @@ pub(crate) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
             Some(Timestamp(0)),
         ));
     }
+
     let Some(container) = container(pod, BACKUP_CONTAINER) else {
         return Some((format!("the job's pod has no machine: {}", scheduling_failure(pod)?), None));
     };
-    let state = container.state.as_ref().filter(|it| it.running.is_none())?;
+
+    let state = container.state.as_ref().filter(|state| state.running.is_none())?;
     match termination(state).or_else(|| termination(container.last_state.as_ref()?)) {
         Some((at, code, message)) => {
-            let message = message.map(|it| it.replace("spec.resources", "spec.backup.resources"));
+            let message =
+                message.map(|message| message.replace("spec.resources", "spec.backup.resources"));
             Some((
                 message.unwrap_or_else(|| format!("the job has ended with code {code}")),
                 Some(at),
@@ -239,34 +261,39 @@ pub(crate) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
 
 /// Whether the member's container has never been created.
 pub(crate) fn lacks_image(pod: &Pod) -> bool {
-    member_container(pod).is_none_or(|it| it.image_id.is_empty())
+    member_container(pod).is_none_or(|container| container.image_id.is_empty())
 }
 
 /// The containers beside the member's that keep its pod out of the Service.
 pub(crate) fn unready_sidecars(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    let containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
-    containers.filter(|it| it.name != MEMBER_CONTAINER && !it.ready)
+    let containers =
+        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    containers.filter(|container| container.name != MEMBER_CONTAINER && !container.ready)
 }
 
 /// Why one of them has ended or cannot start.
 pub(crate) fn sidecar_failure(pod: &Pod) -> Option<String> {
-    unready_sidecars(pod).filter(|_| pod.metadata.deletion_timestamp.is_none()).find_map(|it| {
-        let ended = it.state.iter().chain(&it.last_state).find_map(termination);
-        let why =
-            permanent_wait_reason(it).or(ended.map(|(_, code, _)| format!("exit code {code}")))?;
-        Some(format!("the sidecar {} does not run: {why}", it.name))
-    })
+    unready_sidecars(pod).filter(|_| pod.metadata.deletion_timestamp.is_none()).find_map(
+        |sidecar| {
+            let ended = sidecar.state.iter().chain(&sidecar.last_state).find_map(termination);
+            let why = permanent_wait_reason(sidecar)
+                .or(ended.map(|(_, code, _)| format!("exit code {code}")))?;
+            Some(format!("the sidecar {} does not run: {why}", sidecar.name))
+        },
+    )
 }
 
 /// Whether the container with the member runs.
 pub(crate) fn is_container_running(pod: &Pod) -> bool {
-    member_container(pod).and_then(|it| it.state.as_ref()).is_some_and(|it| it.running.is_some())
+    member_container(pod)
+        .and_then(|container| container.state.as_ref())
+        .is_some_and(|state| state.running.is_some())
 }
 
 /// The image of the container with the member, as the pod names it.
 pub(crate) fn member_image(pod: &Pod) -> Option<&str> {
     let containers = &pod.spec.as_ref()?.containers;
-    containers.iter().find(|it| it.name == MEMBER_CONTAINER)?.image.as_deref()
+    containers.iter().find(|container| container.name == MEMBER_CONTAINER)?.image.as_deref()
 }
 
 fn pod_name(pod: &Pod) -> &str {
@@ -278,7 +305,7 @@ fn permanent_wait_reason(container: &ContainerStatus) -> Option<String> {
     let reason =
         waiting.reason.as_deref().filter(|reason| PERMANENT_WAIT_REASONS.contains(reason))?;
     let message = waiting.message.as_deref().unwrap_or_default();
-    let is_passing = PASSING_WAIT_MESSAGES.iter().any(|it| message.contains(it));
+    let is_passing = PASSING_WAIT_MESSAGES.iter().any(|passing| message.contains(passing));
     (!is_passing).then(|| format!("{reason} ({}): {message}", container.image))
 }
 
@@ -290,6 +317,7 @@ fn init_container_failure(container: &ContainerStatus) -> Option<String> {
     if last.exit_code == 0 || now.is_some_and(|now| now.exit_code == 0) {
         return None;
     }
+
     let ContainerStatus { name, image, .. } = container;
     let reason = last.reason.as_deref().unwrap_or("Error");
     let message = last.message.as_deref().unwrap_or_default().trim();
@@ -323,7 +351,7 @@ fn parse_last_report(message: &str) -> Option<NodeReport> {
 
 /// Why a pod has no machine; `None` if it has one, or the scheduler has not tried yet.
 pub(crate) fn scheduling_failure(pod: &Pod) -> Option<String> {
-    let not = condition(pod, "PodScheduled").filter(|it| it.status == "False")?;
+    let not = condition(pod, "PodScheduled").filter(|condition| condition.status == "False")?;
     Some(format!(
         "{}: {}",
         not.reason.as_deref().unwrap_or("Unschedulable"),
@@ -333,20 +361,20 @@ pub(crate) fn scheduling_failure(pod: &Pod) -> Option<String> {
 
 /// Whether the kubelet's probes succeed, and the pod is not being deleted.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|it| it.status == "True")
+    condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
         && pod.metadata.deletion_timestamp.is_none()
 }
 
 /// Whether the probes succeeded when the kubelet last reported. When a machine falls silent, Kubernetes takes
 /// `Ready` from its pods, and leaves this condition as it is.
 pub(crate) fn was_ready_for_kubelet(pod: &Pod) -> bool {
-    condition(pod, "ContainersReady").is_some_and(|it| it.status == "True")
+    condition(pod, "ContainersReady").is_some_and(|condition| condition.status == "True")
 }
 
 /// Since when the kubelet has reported a pod as not ready; `None` if it is ready, or was never
 /// probed.
 pub(crate) fn unready_since(pod: &Pod) -> Option<Timestamp> {
-    let ready = condition(pod, "Ready").filter(|it| it.status != "True")?;
+    let ready = condition(pod, "Ready").filter(|condition| condition.status != "True")?;
     Some(to_timestamp(&ready.last_transition_time.as_ref()?.0))
 }
 
@@ -387,7 +415,7 @@ pub(crate) fn volume_deleted_at(claim: &PersistentVolumeClaim) -> Option<Timesta
 
 /// Whether the data of a volume is lost, or will be lost with its pod.
 pub(crate) fn is_volume_lost(claim: &PersistentVolumeClaim) -> bool {
-    let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref());
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     claim.metadata.deletion_timestamp.is_some() || phase == Some("Lost")
 }
 
@@ -396,8 +424,13 @@ pub(crate) fn is_volume_lost(claim: &PersistentVolumeClaim) -> bool {
 pub(crate) fn infeasible_expansion(claim: &PersistentVolumeClaim) -> Option<String> {
     let status = claim.status.as_ref()?;
     let state = status.allocated_resource_statuses.as_ref()?.get("storage")?;
-    let error = status.conditions.iter().flatten().find(|it| it.type_.ends_with("ResizeError"));
-    let message = error.and_then(|it| it.message.as_deref()).unwrap_or("see the claim's Events");
+    let error = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_.ends_with("ResizeError"));
+    let message =
+        error.and_then(|error| error.message.as_deref()).unwrap_or("see the claim's Events");
     state.ends_with("Infeasible").then(|| format!("{state}: {message}"))
 }
 
@@ -408,13 +441,13 @@ pub(crate) fn machine_of(pod: &Pod) -> Option<String> {
 /// Whether a claim has never had a volume. Only this proves that it holds no data; a missing
 /// annotation does not.
 pub(crate) fn was_never_bound(claim: &PersistentVolumeClaim) -> bool {
-    let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
-    let volume = claim.spec.as_ref().and_then(|it| it.volume_name.as_deref());
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
     volume.unwrap_or_default().is_empty() && matches!(phase, None | Some("Pending"))
 }
 
 pub(crate) fn is_scheduled(pod: &Pod) -> bool {
-    pod.spec.as_ref().is_some_and(|it| it.node_name.is_some())
+    pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())
 }
 
 /// Whether a pod should have been deleted for a while.
@@ -440,7 +473,7 @@ pub(crate) fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u128> {
 /// The size that a claim has both requested and got; `None` while it has no volume.
 pub(crate) fn granted_size(claim: &PersistentVolumeClaim) -> Option<&str> {
     let capacity = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0.as_str();
-    [requested_size(claim)?, capacity].into_iter().min_by_key(|it| quantity_bytes(it))
+    [requested_size(claim)?, capacity].into_iter().min_by_key(|size| quantity_bytes(size))
 }
 
 /// The IP address of a pod; `None` once the pod has ended, because another pod may have its address

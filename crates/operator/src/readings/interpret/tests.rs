@@ -40,6 +40,7 @@ fn an_init_container_that_fails_is_named_with_its_reason() {
         "exitCode": 1, "reason": "Error", "message": "cannot write /quorate-bin/quorate\n",
     }});
     let waits = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+
     // The kubelet restarts the container again and again; the reported reason has to stay the
     // same.
     for state in [&waits, &json!({"running": {}}), &failed] {
@@ -51,6 +52,7 @@ fn an_init_container_that_fails_is_named_with_its_reason() {
         }
         assert_eq!(pod_state.process, Process::Stopped);
     }
+
     let done = json!({"terminated": {"exitCode": 0}});
     let pod_state = pod_state_with_init_container(&json!({"state": done, "lastState": failed}));
     assert_eq!((pod_state.process, pod_state.exit), (Process::Preparing, None));
@@ -67,7 +69,7 @@ fn container_status(name: &str, state: &Value) -> Value {
 /// A pod in which the member and the backup job have this state, beside a sidecar that runs.
 fn pod_with(mut status: Value, state: Option<&Value>) -> Pod {
     if let Some(state) = state {
-        let own = [BACKUP_CONTAINER, MEMBER_CONTAINER].map(|it| container_status(it, state));
+        let own = [BACKUP_CONTAINER, MEMBER_CONTAINER].map(|name| container_status(name, state));
         status["containerStatuses"] =
             json!([container_status("agent", &running()), own[0], own[1]]);
     }
@@ -84,7 +86,7 @@ fn terminated(reason: &str, code: i32) -> Value {
 
 fn verdict(pod: &Pod) -> (Process, Option<ExitKind>) {
     let state = pod_state(Some(pod), None, None, NOW);
-    (state.process, state.exit.map(|it| it.kind))
+    (state.process, state.exit.map(|exit| exit.kind))
 }
 
 #[test]
@@ -113,11 +115,14 @@ fn a_pod_that_has_ended_is_made_again_whatever_its_reason_and_its_containers_say
         "DeletionByTaintManager",
         "DeletionByPodGC",
     ];
-    let disrupted =
-        |it| json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": it}]});
-    let causes = reasons.map(|it| (it, json!({"reason": it})));
+
+    let disrupted = |reason| json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason}]});
+    let causes = reasons.map(|reason| (reason, json!({"reason": reason})));
     let states = [terminated("Completed", 0), terminated("ContainerStatusUnknown", 137), running()];
-    for (cause, mut status) in causes.into_iter().chain(disruptions.map(|it| (it, disrupted(it)))) {
+
+    for (cause, mut status) in
+        causes.into_iter().chain(disruptions.map(|reason| (reason, disrupted(reason))))
+    {
         for phase in ["Succeeded", "Failed"] {
             status["phase"] = json!(phase);
             for state in states.iter().map(Some).chain([None]) {
@@ -145,6 +150,7 @@ fn a_container_is_starting_running_ended_or_refused() {
         (terminated("Unknown", 255), Process::Stopped, Some(ExitKind::Killed)),
         (terminated("StartError", 128), Process::Stopped, Some(ExitKind::Unknown)),
     ];
+
     // From `images`, `kuberuntime` and `container`, and the errors of the CRI.
     for reason in [
         "ErrImagePull",
@@ -163,12 +169,14 @@ fn a_container_is_starting_running_ended_or_refused() {
     ] {
         rows.push((waiting(reason), Process::Stopped, Some(ExitKind::BadConfig)));
     }
+
     for cache in ["configmap", "secret"] {
         let mut state = waiting("CreateContainerConfigError");
         state["waiting"]["message"] =
             json!(format!("failed to sync {cache} cache: timed out waiting for the condition"));
         rows.push((state, Process::Preparing, None));
     }
+
     for (state, process, exit) in rows {
         for phase in ["Pending", "Running", "Unknown"] {
             let pod = pod_with(json!({"phase": phase}), Some(&state));
@@ -198,6 +206,7 @@ fn no_condition_and_no_restarting_proxy_makes_a_running_member_count_as_stopped(
             assert_eq!(verdict(&pod_with(status, Some(&running()))), (RUNS, None), "{kind} {is}");
         }
     }
+
     let mut proxy = container_status("proxy", &json!({"waiting": {"reason": "CrashLoopBackOff"}}));
     proxy["lastState"] = terminated("Error", 1);
     let with = |proxy: &Value, state| {
@@ -207,7 +216,9 @@ fn no_condition_and_no_restarting_proxy_makes_a_running_member_count_as_stopped(
         ))
     };
     assert_eq!(with(&proxy, running()), (RUNS, None));
-    (proxy["state"], proxy["ready"]) = (running(), json!(true));
+
+    proxy["state"] = running();
+    proxy["ready"] = json!(true);
     assert_eq!(
         with(&proxy, terminated("Unknown", 255)),
         (Process::Stopped, Some(ExitKind::Killed))
@@ -220,7 +231,7 @@ fn a_pod_without_a_machine_is_starting_and_says_why() {
         let conditions = json!([{"type": "PodScheduled", "status": "False", "reason": reason}]);
         let pod = pod_with(json!({"phase": "Pending", "conditions": conditions}), None);
         assert_eq!(verdict(&pod), (Process::Preparing, None));
-        assert!(scheduling_failure(&pod).is_some_and(|it| it.starts_with(reason)));
+        assert!(scheduling_failure(&pod).is_some_and(|why| why.starts_with(reason)));
     }
     assert!(!is_unschedulable(&pod_with(json!({"phase": "Pending"}), None)));
 }
