@@ -32,26 +32,28 @@ const LISTEN_BEFORE_FOUNDING_MS: u64 = 1_200;
 impl HostAgent {
     /// The next step of the cluster, as this agent sees it.
     pub(super) fn next_step(&self, observation: &HostObservation) -> Step {
-        let (spec, survey) = (self.observer.spec(), &observation.survey);
-        let founding = self.observer.record.founding.as_ref().map(|it| it.id);
+        let spec = self.observer.spec();
+        let survey = &observation.survey;
+
+        let founding = self.observer.record.founding.as_ref().map(|founding| founding.id);
         let founders = survey
             .own_nodes
             .iter()
-            .filter(|(_, it)| founding.is_some_and(|id| it.resumes_founding(id)));
-        let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
-        let permitted = permitted.filter(|it| survey.is_own(it) && survey.leading_term().is_none());
-        let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
-        let addresses = || survey.places.values().map(|it| it.address.clone()).collect();
+            .filter(|(_, node)| founding.is_some_and(|id| node.resumes_founding(id)));
+
+        let permitted_place = permit_of_lead_agent(survey)
+            .and_then(|member| survey.place_of(member))
+            .filter(|place| survey.is_own(place) && survey.leading_term().is_none());
+        let permitted = survey.places.iter().find(|(_, place)| Some(*place) == permitted_place);
+
+        let mut nodes = survey.pages().flat_map(|page| page.nodes.values());
+        let addresses = || survey.places.values().map(|place| place.address.clone()).collect();
         let situation = AgentSituation {
             foreign_addresses: survey.own_nodes.is_empty().then(addresses),
             is_released: spec.is_releasing && nodes.all(NodePage::is_released),
             takeover: takeover_step(survey),
             promised: founders.map(|(name, _)| name.clone()).collect(),
-            permitted: survey
-                .places
-                .iter()
-                .find(|it| Some(it.1) == permitted)
-                .map(|it| it.0.clone()),
+            permitted: permitted.map(|(name, _)| name.clone()),
             ..observation.situation(&spec.wanted)
         };
         situation.next_step(&spec.wanted, &observation.observed)
