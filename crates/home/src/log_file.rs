@@ -64,9 +64,10 @@ impl LogFile {
         let copied = self.copy_end(&log);
         let length = log.metadata()?.len();
         log.set_len(0)?;
+
         // The copy tells exactly how far the log was read. If it failed, the length of the log is
         // used, which may have grown since.
-        let (end, previous_length) = copied.as_ref().map_or((length, 0), |it| *it);
+        let (end, previous_length) = copied.as_ref().map_or((length, 0), |copied| *copied);
         self.start += end;
         self.previous_length = previous_length;
         copied.map(|_| ())
@@ -78,17 +79,20 @@ impl LogFile {
         let previous = self.previous_path();
         let length = log.metadata()?.len();
         let start = length.saturating_sub(self.max_bytes);
+
         let copy = || {
             // The old `log.1` is removed first, because the new one may need its space.
             match fs::remove_file(&previous) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
+
             let mut from = log;
             from.seek(SeekFrom::Start(start))?;
             let mut from = BufReader::new(from.take(self.max_bytes + COPY_MARGIN_BYTES));
             let partial_line =
                 if start == 0 { 0 } else { from.read_until(b'\n', &mut Vec::new())? };
+
             let mut to = OpenOptions::new()
                 .create(true)
                 .write(true)
@@ -113,11 +117,12 @@ impl LogFile {
     pub fn read(&self, from: u64, most: u64) -> io::Result<(u64, Vec<u8>)> {
         let from = from.max(self.start - self.previous_length);
         let mut bytes = Vec::new();
-        if let Some(back) = self.start.checked_sub(from).filter(|it| *it > 0) {
+        if let Some(back) = self.start.checked_sub(from).filter(|back| *back > 0) {
             let mut previous = File::open(self.previous_path())?;
             previous.seek(SeekFrom::Start(self.previous_length - back))?;
             previous.take(most).read_to_end(&mut bytes)?;
         }
+
         let mut log = File::open(&self.path)?;
         log.seek(SeekFrom::Start(from.saturating_sub(self.start)))?;
         log.take(most - bytes.len() as u64).read_to_end(&mut bytes)?;
@@ -138,6 +143,7 @@ impl LogFile {
             None if bytes.len() as u64 == most => bytes.len(),
             None => 0,
         };
+
         bytes.truncate(end);
         *position = at + end as u64;
         Ok(bytes)
@@ -145,7 +151,7 @@ impl LogFile {
 }
 
 fn file_length(path: &Path) -> u64 {
-    fs::metadata(path).ok().filter(fs::Metadata::is_file).map_or(0, |it| it.len())
+    fs::metadata(path).ok().filter(fs::Metadata::is_file).map_or(0, |metadata| metadata.len())
 }
 
 #[cfg(test)]
@@ -164,7 +170,8 @@ mod tests {
     #[test]
     fn a_reader_that_follows_the_log_misses_nothing_that_a_rotation_keeps() {
         let (_root, mut log, mut writer) = new_log(1000);
-        let (mut at, mut read) = (0, String::new());
+        let mut at = 0;
+        let mut read = String::new();
         let mut written = String::new();
         for line in 0..1000 {
             let line = format!("line {line}\n");
@@ -175,6 +182,7 @@ mod tests {
             }
             assert!(file_length(&log.path) <= 1000 && file_length(&log.previous_path()) <= 1010);
             assert_eq!(log.end_position(), written.len() as u64);
+
             // Not after every line, so that rotations happen between two reads, and in two parts.
             if written.len().is_multiple_of(7) {
                 for most in [30, u64::MAX] {
@@ -185,6 +193,7 @@ mod tests {
                 }
             }
         }
+
         assert!(
             file_length(&log.previous_path()) > 900
                 && written.starts_with(&read)
@@ -199,6 +208,7 @@ mod tests {
         log.rotate().unwrap();
         assert_eq!(fs::read_to_string(log.previous_path()).unwrap(), "0123456789\n".repeat(9));
         assert_eq!((file_length(&log.path), log.end_position()), (0, 11_000));
+
         writer.write_all(b"new\n").unwrap();
         // Position 5 is no longer in the files, so reading begins at the first that is.
         let (from, bytes) = log.read(5, u64::MAX).unwrap();

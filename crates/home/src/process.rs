@@ -49,7 +49,7 @@ impl ProcessRef {
     /// The real user ID of the process that has this pid; `None` if there is none.
     pub fn user_id(&self) -> Option<u32> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
-        let ids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
+        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
         ids.split_whitespace().next()?.parse().ok()
     }
 
@@ -63,6 +63,7 @@ impl ProcessRef {
         let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) else {
             return Ok(());
         };
+
         // The process is opened before its start time is compared, so that the signal cannot reach
         // a process that gets the pid in between.
         let handle = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -72,6 +73,7 @@ impl ProcessRef {
         if !self.is_alive() {
             return Ok(());
         }
+
         match pidfd_send_signal(handle, signal) {
             Err(error) if error != gone => Err(error.into()),
             _ => Ok(()),
@@ -80,7 +82,8 @@ impl ProcessRef {
 
     /// The state letter of `/proc/PID/stat`; `None` if this process is gone.
     fn state(&self) -> Option<char> {
-        read_stat(self.pid).ok().filter(|(_, start)| *start == self.start).map(|(state, _)| state)
+        let (state, start) = read_stat(self.pid).ok()?;
+        (start == self.start).then_some(state)
     }
 }
 
@@ -88,12 +91,13 @@ impl ProcessRef {
 fn read_stat(pid: u32) -> io::Result<(char, u64)> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let malformed = || io::Error::other(format!("/proc/{pid}/stat is malformed"));
+
     // The second field is the command's name in parentheses, which may contain anything. So the
     // fields are counted from its end.
-    let after_name = text.rsplit_once(") ").ok_or_else(malformed)?.1;
+    let (_, after_name) = text.rsplit_once(") ").ok_or_else(malformed)?;
     let mut fields = after_name.split(' ');
-    let state = fields.next().and_then(|s| s.chars().next()).ok_or_else(malformed)?;
-    let start = fields.nth(18).and_then(|s| s.parse().ok()).ok_or_else(malformed)?;
+    let state = fields.next().and_then(|field| field.chars().next()).ok_or_else(malformed)?;
+    let start = fields.nth(18).and_then(|field| field.parse().ok()).ok_or_else(malformed)?;
     Ok((state, start))
 }
 

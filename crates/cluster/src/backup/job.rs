@@ -115,6 +115,7 @@ impl FromStr for ClusterName {
             Some((namespace, name)) => (Some(namespace), name),
             None => (None, text),
         };
+
         if !is_valid(name) || !namespace.is_none_or(is_valid) {
             return Err("write NAME or NAMESPACE/NAME, each of 1 to 253 letters, digits and -._");
         }
@@ -214,7 +215,7 @@ impl DrillReport {
 
     /// The restore, if it was equal to a live member.
     pub fn proven_restore(&self) -> Option<&RestoreReport> {
-        self.restore.as_ref().filter(|it| matches!(it.comparison, Comparison::Equal(_)))
+        self.restore.as_ref().filter(|restore| matches!(restore.comparison, Comparison::Equal(_)))
     }
 }
 

@@ -77,12 +77,13 @@ impl BackupStatus {
 
     /// Sets what fails, and `problem` from it.
     pub fn set_fault(&mut self, fault: Option<Fault>) {
-        (self.problem, self.fault) = (fault.as_ref().map(Fault::to_string), fault);
+        self.problem = fault.as_ref().map(Fault::to_string);
+        self.fault = fault;
     }
 
     /// The current timeline, if it follows another one and has no full backup yet.
     pub fn timeline_without_full(&self) -> Option<u32> {
-        self.timeline.filter(|it| *it > 1 && self.last_full.is_none())
+        self.timeline.filter(|timeline| *timeline > 1 && self.last_full.is_none())
     }
 
     /// The state in one sentence.

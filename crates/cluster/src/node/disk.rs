@@ -65,7 +65,8 @@ impl DataOwner {
     /// Whether the data belongs to this cluster. Two foundings with the same addresses and token
     /// have the same cluster ID, so the foundings are compared too where both are known.
     pub fn is_of_cluster(&self, cluster: ClusterId, founding: Option<FoundingId>) -> bool {
-        self.cluster == cluster && self.founding.zip(founding).is_none_or(|(a, b)| a == b)
+        self.cluster == cluster
+            && self.founding.zip(founding).is_none_or(|(own, other)| own == other)
     }
 
     /// What the data is if it must be kept; `None` if it belongs to a removed member of the cluster

@@ -126,8 +126,12 @@ mod tests {
     }
 
     fn exit(detail: &str) -> Exit {
-        let (kind, member) = (ExitKind::DataLost, Some(MemberId(u64::MAX)));
-        Exit { kind, member, at: Timestamp(u64::MAX), detail: detail.to_owned() }
+        Exit {
+            kind: ExitKind::DataLost,
+            member: Some(MemberId(u64::MAX)),
+            at: Timestamp(u64::MAX),
+            detail: detail.to_owned(),
+        }
     }
 
     fn report() -> NodeReport {
@@ -164,6 +168,7 @@ mod tests {
             assert_eq!(line.matches('\n').count(), 1, "{line}");
             assert_eq!(NodeReport::from_line(&line).unwrap(), report);
         }
+
         let least = NodeReport::from_line(r#"{"phase":"preparing"}"#).unwrap();
         let known = (least.phase, least.read_mib, least.data_gone, least.disk);
         assert_eq!(known, (NodePhase::Preparing, 0, false, None));
@@ -208,6 +213,7 @@ mod tests {
                 assert!(detail.ends_with('…') && long.starts_with(detail.trim_end_matches('…')));
             }
         }
+
         // A text that fits is not shortened.
         let fits = "y".repeat(3000);
         let read =

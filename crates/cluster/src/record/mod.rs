@@ -51,7 +51,11 @@ impl Founding {
         Founding {
             id,
             token: format!("{}{suffix}", wanted.token),
-            nodes: founders.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
+            nodes: founders
+                .nodes
+                .iter()
+                .map(|(name, node)| (name.clone(), node.peer_url.clone()))
+                .collect(),
             started: BTreeSet::new(),
             cluster: None,
             restore: None,

@@ -41,7 +41,9 @@ pub fn check_same_cluster(
     let fix = |old: &str| {
         format!("write {old} again, or start the new cluster in another home (--home DIR)")
     };
-    let (name, token) = (&cluster.metadata.name, cluster.token());
+    let name = &cluster.metadata.name;
+    let token = cluster.token();
+
     if name != old_name {
         let what = format!("{name} is not the cluster of this home, which is {old_name}");
         return Err(SpecError::at("metadata.name", what, fix(old_name)));
@@ -58,7 +60,7 @@ pub fn check_same_cluster(
 
 /// The error for a node that is to run on this machine, and whose address does not belong to it.
 pub fn remote_address_error(cluster: &EtcdCluster, node: &NodeName, address: &str) -> SpecError {
-    let index = cluster.node_names().iter().position(|n| n == node).unwrap_or_default();
+    let index = cluster.node_names().iter().position(|name| name == node).unwrap_or_default();
     SpecError::at(
         format!("spec.nodes[{index}].address"),
         format!("{address} of {node} is not an address of this machine"),
@@ -120,6 +122,7 @@ impl EtcdCluster {
         self.refuse_external()?;
         self.check_values()?;
         self.spec.check_platform(SpecTarget::Kubernetes)?;
+
         if self.spec.nodes.is_some() {
             let what = "nodes is for hosts outside of Kubernetes";
             return Err(SpecError::at("spec.nodes", what, "write replicas: 3 instead"));

@@ -79,8 +79,10 @@ impl DailyWindow {
             let time = Time::strptime("%H:%M", text).ok()?;
             u64::try_from(time.duration_since(Time::midnight()).as_mins()).ok()
         };
+
         let (start, end) = text.split_once('-')?;
-        let (start_minute, end_minute) = (minute(start)?, minute(end)?);
+        let start_minute = minute(start)?;
+        let end_minute = minute(end)?;
         (start_minute != end_minute).then_some(DailyWindow { start_minute, end_minute })
     }
 
@@ -119,8 +121,10 @@ impl DataVolume {
             let dropped_bits = bytes.checked_ilog2().unwrap_or(0).saturating_sub(4);
             bytes >> dropped_bits << dropped_bits
         };
+
         // On ZFS the capacity changes too, with what other datasets take from the pool.
-        let (capacity_bytes, free_bytes) = (round(self.capacity_bytes), round(self.free_bytes));
+        let capacity_bytes = round(self.capacity_bytes);
+        let free_bytes = round(self.free_bytes);
         DataVolume { capacity_bytes, free_bytes, ..self }
     }
 }
@@ -174,7 +178,7 @@ pub struct ObservedUpkeep {
 impl ObservedUpkeep {
     /// The nodes that are being defragmented.
     pub fn defragmenting(&self) -> impl Iterator<Item = &NodeName> {
-        self.volumes.iter().filter(|(_, it)| it.is_defragmenting).map(|(node, _)| node)
+        self.volumes.iter().filter(|(_, volume)| volume.is_defragmenting).map(|(node, _)| node)
     }
 
     /// The nodes whose members are paused on purpose (safety 47).

@@ -61,8 +61,12 @@ impl Alarm {
     /// Reads one of the errors of a Status answer, such as `memberID:7 alarm:NOSPACE`. This is
     /// protobuf's text format, which leaves out an ID of 0, and whose spacing is not stable.
     pub fn from_status_error(error: &str) -> Option<Alarm> {
-        let field = |name| error.split_once(name)?.1.split_whitespace().next();
-        let member = field("memberID:").and_then(|it| it.parse().ok()).filter(|it| *it != 0);
+        let field = |name| {
+            let (_, rest) = error.split_once(name)?;
+            rest.split_whitespace().next()
+        };
+        let member = field("memberID:").and_then(|id| id.parse().ok()).filter(|id| *id != 0);
+
         match field("alarm:")? {
             "CORRUPT" => Some(Alarm::Corrupt(member.map(MemberId))),
             "NOSPACE" if member == Some(FULL_VOLUMES_ID.0) => Some(Alarm::FullVolumes),

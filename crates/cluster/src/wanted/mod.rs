@@ -200,7 +200,7 @@ pub struct EngineOptions {
 impl EngineOptions {
     /// Replaces all that [`Self::settings`] returns.
     pub fn set_settings(&mut self, mut settings: BTreeMap<String, String>) {
-        let mut take = |name| settings.remove(name).and_then(|it: String| it.parse().ok());
+        let mut take = |name| settings.remove(name).and_then(|value: String| value.parse().ok());
         self.heartbeat_interval_ms = take("heartbeat-interval");
         self.election_timeout_ms = take("election-timeout");
         self.snapshot_count = take("snapshot-count");

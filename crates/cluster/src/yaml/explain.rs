@@ -153,8 +153,9 @@ fn missing_space_error(text: &str, failed_line: usize) -> Option<YamlError> {
         let Some((key, value)) = line.split_once(':') else { continue };
         let key = key.trim_start().trim_start_matches("- ");
 
-        let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-        let is_value = value.starts_with(|c: char| !c.is_whitespace() && c != '/');
+        let is_key = !key.is_empty()
+            && key.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-');
+        let is_value = value.starts_with(|first: char| !first.is_whitespace() && first != '/');
         if is_key && is_value {
             let at = TextPosition { line: index + 1, column: line.len() - value.len() + 1 };
             let what = format!("there is no space after the colon of {key}");

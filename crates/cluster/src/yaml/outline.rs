@@ -91,7 +91,9 @@ impl<'a> Outline<'a> {
         for (event, span) in events(text).map_while(Result::ok) {
             let index = outline.nodes.len();
             let parent = open_collections.last().copied();
-            if let Some(anchor) = event.anchor_id().filter(|_| event.is_node()) {
+            if let Some(anchor) = event.anchor_id()
+                && event.is_node()
+            {
                 anchored_nodes.insert(anchor, index);
             }
 

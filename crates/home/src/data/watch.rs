@@ -135,11 +135,13 @@ mod tests {
         fs::write(wal::wal_dir(&data).join("0.wal"), "a").unwrap();
         let mut watch = DataWatch::new(data.clone());
         assert!(!watch.is_gone());
+
         // With a file in the place of the parent directory, the check fails with "not a directory",
         // which does not mean that the data directory is missing.
         fs::rename(root.path().join("node"), root.path().join("elsewhere")).unwrap();
         fs::write(root.path().join("node"), "").unwrap();
         assert!(!watch.is_gone(), "nobody could look");
+
         fs::remove_file(root.path().join("node")).unwrap();
         assert!(watch.is_gone(), "now it is known");
     }

@@ -58,7 +58,7 @@ impl HomeLock {
             let fd = file.as_fd();
             fcntl_getfd(fd)
                 .and_then(|flags| fcntl_setfd(fd, flags.difference(FdFlags::CLOEXEC)))
-                .map_err(|e| io_error("share", &home.dir().join("lock"))(e.into()))?;
+                .map_err(|errno| io_error("share", &home.dir().join("lock"))(errno.into()))?;
         }
         Ok(())
     }
@@ -75,15 +75,16 @@ impl HomeLock {
         let mut held = self.data.lock();
         let path = home.data_dir();
         let dir = match File::open(&path) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 *held = None;
                 return Ok(true);
             }
             other => other.map_err(io_error("open", &path))?,
         };
-        if held.as_ref().is_some_and(|it| is_same_file(it, &dir)) {
+        if held.as_ref().is_some_and(|locked| is_same_file(locked, &dir)) {
             return Ok(true);
         }
+
         let deadline = Clock.monotonic().plus(RELEASE_TIME);
         while is_in_use(&dir, &path) {
             if Clock.monotonic() >= deadline {
@@ -110,7 +111,7 @@ pub fn lock_unused_data(data: &Path) -> io::Result<Option<File>> {
 /// Locks the open data directory unless it is in use.
 fn is_in_use(dir: &File, data: &Path) -> bool {
     is_held_by_other_process(dir)
-        || engine_lock_files(data).iter().any(|it| is_path_held_by_other_process(it))
+        || engine_lock_files(data).iter().any(|path| is_path_held_by_other_process(path))
 }
 
 /// Tries to lock this file. Returns whether another process holds the lock already. The answer is
@@ -127,12 +128,12 @@ fn is_held_by_other_process(file: &File) -> bool {
 }
 
 fn is_path_held_by_other_process(path: &Path) -> bool {
-    File::open(path).is_ok_and(|it| is_held_by_other_process(&it))
+    File::open(path).is_ok_and(|file| is_held_by_other_process(&file))
 }
 
 fn is_same_file(one: &File, other: &File) -> bool {
-    let id = |file: &File| file.metadata().map(|it| (it.dev(), it.ino())).ok();
-    id(one).is_some_and(|it| Some(it) == id(other))
+    let id = |file: &File| file.metadata().map(|metadata| (metadata.dev(), metadata.ino())).ok();
+    id(one).is_some_and(|first| Some(first) == id(other))
 }
 
 /// The files that the engines lock while they run: etcd its database, the embedded engine its
@@ -140,7 +141,7 @@ fn is_same_file(one: &File, other: &File) -> bool {
 /// release that did not lock the data directory, whose data must not be opened either.
 fn engine_lock_files(data: &Path) -> Vec<PathBuf> {
     let stores = fs::read_dir(engine_dir(data).join("store")).into_iter().flatten().flatten();
-    let stores = stores.map(|it| it.path().join("sled"));
+    let stores = stores.map(|store| store.path().join("sled"));
     stores.chain([data.join(ETCD_DATABASE)]).collect()
 }
 
@@ -160,6 +161,7 @@ impl NodeHome {
             .write(true)
             .open(&path)
             .map_err(io_error("open", &path))?;
+
         match file.try_lock() {
             Ok(()) => Ok(Some(HomeLock { data: Mutex::default(), file })),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -178,9 +180,10 @@ impl NodeHome {
     pub fn is_locked(&self) -> Result<bool, HomeError> {
         let path = self.dir().join("lock");
         let file = match self.open_options().read(true).open(&path) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(false),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
             other => other.map_err(io_error("open", &path))?,
         };
+
         match file.try_lock_shared() {
             Ok(()) => Ok(false),
             Err(TryLockError::WouldBlock) => Ok(true),
@@ -203,16 +206,18 @@ impl NodeHome {
         let owners = lock_owners(lock.ino());
         let own_program = fs::read_link("/proc/self/exe").ok();
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = processes.filter_map(|p| p.file_name().to_str()?.parse::<u32>().ok());
-        let holders = pids.filter(|pid| has_file_open(*pid, &lock)).filter_map(|pid| {
+        let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+
+        let mut holders = Vec::new();
+        for pid in pids.filter(|pid| has_file_open(*pid, &lock)) {
             let is_engine = fs::read_link(format!("/proc/{pid}/exe")).ok() != own_program;
             // Another `quorate` process may only have opened the file to test the lock.
             let holds = is_engine || owners.contains(&pid);
-            holds.then(|| {
-                ProcessRef::of(pid).ok().map(|process| LockHolder { process, is_engine })
-            })?
-        });
-        holders.collect()
+            if holds && let Ok(process) = ProcessRef::of(pid) {
+                holders.push(LockHolder { process, is_engine });
+            }
+        }
+        holders
     }
 }
 
@@ -233,8 +238,10 @@ fn lock_owners(inode: u64) -> Vec<u32> {
     let end = format!(":{inode}");
     let pid = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        let is_it = fields.contains(&"WRITE") && fields.iter().any(|f| f.ends_with(&end));
-        is_it.then(|| fields.get(4)?.parse().ok())?
+        if !fields.contains(&"WRITE") || !fields.iter().any(|field| field.ends_with(&end)) {
+            return None;
+        }
+        fields.get(4)?.parse().ok()
     };
     table.lines().filter_map(pid).collect()
 }
@@ -242,8 +249,8 @@ fn lock_owners(inode: u64) -> Vec<u32> {
 fn has_file_open(pid: u32, file: &fs::Metadata) -> bool {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     descriptors
-        .filter_map(|d| fs::metadata(d.path()).ok())
-        .any(|m| (m.dev(), m.ino()) == (file.dev(), file.ino()))
+        .filter_map(|descriptor| fs::metadata(descriptor.path()).ok())
+        .any(|open| (open.dev(), open.ino()) == (file.dev(), file.ino()))
 }
 
 #[cfg(test)]
@@ -255,10 +262,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let home = NodeHome::new(dir.path());
         home.create_data_dir().unwrap();
-        let (lock, other) =
-            (home.try_lock().unwrap().unwrap(), File::open(home.data_dir()).unwrap());
+        let lock = home.try_lock().unwrap().unwrap();
+        let other = File::open(home.data_dir()).unwrap();
+
         other.lock().unwrap();
         assert!(!lock.lock_data(&home).unwrap());
+
         std::thread::spawn(move || {
             std::thread::sleep(RELEASE_TIME / 20);
             drop(other);

@@ -47,7 +47,11 @@ impl NodeHome {
     /// The user to whom root has given this home. `None` if it has not, or if this process is not
     /// root and so has no privileges to protect.
     pub fn member_user(&self) -> Option<User> {
-        let metadata = fs::metadata(&self.dir).ok().filter(|_| geteuid().is_root())?;
+        let metadata = fs::metadata(&self.dir).ok()?;
+        if !geteuid().is_root() {
+            return None;
+        }
+
         let user = User { id: metadata.uid(), group_id: metadata.gid() };
         (!self.trusts(user.id)).then_some(user)
     }
@@ -55,7 +59,9 @@ impl NodeHome {
     /// Whether this user is root, runs this process, or owns the cluster's home.
     pub(super) fn trusts(&self, user_id: u32) -> bool {
         let owns_parent = || {
-            self.dir.parent().is_some_and(|it| it.metadata().is_ok_and(|it| it.uid() == user_id))
+            self.dir.parent().is_some_and(|parent| {
+                parent.metadata().is_ok_and(|metadata| metadata.uid() == user_id)
+            })
         };
         user_id == 0 || user_id == geteuid().as_raw() || owns_parent()
     }
@@ -73,7 +79,11 @@ impl NodeHome {
     /// Where the symbolic link with this name leads; `None` if there is no link of a trusted user.
     pub(super) fn read_trusted_link(&self, name: &str) -> Option<PathBuf> {
         let link = open_entry(CWD, &self.dir.join(name)).ok()??;
-        link.metadata().ok().filter(|it| it.is_symlink() && self.trusts(it.uid()))?;
+        let metadata = link.metadata().ok()?;
+        if !metadata.is_symlink() || !self.trusts(metadata.uid()) {
+            return None;
+        }
+
         let target = readlinkat(&link, "", Vec::new()).ok()?;
         Some(OsStr::from_bytes(target.as_bytes()).into())
     }
@@ -89,10 +99,11 @@ impl NodeHome {
         if user.is_root() {
             self.check_links()?;
         }
+
         let give = |path: &Path, kept: &[&str]| {
             let changed = match fs::canonicalize(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                real => real.and_then(|it| change_owner(&it, user, kept)),
+                real => real.and_then(|real| change_owner(&real, user, kept)),
             };
             changed.map_err(io_error("change the owner of", path))
         };
@@ -100,8 +111,9 @@ impl NodeHome {
             give(&self.dir.join(data), &[])?;
         }
         give(&self.dir, &[SERVICE_FILE, DATA_LINK])?;
+
         // `member_user` reads the user's group from this directory, and a right owner can have a wrong group.
-        if self.member_user().is_some_and(|it| it != user) {
+        if self.member_user().is_some_and(|owner| owner != user) {
             let changed = chown(&self.dir, None, Some(user.group_id));
             changed.map_err(io_error("change the group of", &self.dir))?;
         }
@@ -112,8 +124,8 @@ impl NodeHome {
     /// root would follow it.
     fn check_links(&self) -> Result<(), HomeError> {
         let Some(user) = self.member_user() else { return Ok(()) };
-        let linked_data = self.read_trusted_link("data").map(|it| self.dir.join(it));
-        for dir in linked_data.iter().chain([&self.dir]).filter(|it| it.exists()) {
+        let linked_data = self.read_trusted_link("data").map(|target| self.dir.join(target));
+        for dir in linked_data.iter().chain([&self.dir]).filter(|dir| dir.exists()) {
             if let Some(link) = find_link(dir, user, 0).map_err(io_error("list", dir))? {
                 let why = "it is a symbolic link of the member's user; delete it";
                 return Err(io_error("trust", &link)(io::Error::other(why)));
@@ -130,7 +142,8 @@ impl NodeHome {
 ///
 /// As of `open(2)` and `chown(2)`, and for directories that are nested too deeply.
 pub fn change_owner(path: &Path, user: User, kept: &[&str]) -> io::Result<()> {
-    open_entry(CWD, path)?.map_or(Ok(()), |it| change_owner_of_entry(&it, user, kept, 0))
+    let Some(entry) = open_entry(CWD, path)? else { return Ok(()) };
+    change_owner_of_entry(&entry, user, kept, 0)
 }
 
 fn change_owner_of_entry(entry: &File, user: User, kept: &[&str], depth: usize) -> io::Result<()> {
@@ -141,10 +154,11 @@ fn change_owner_of_entry(entry: &File, user: User, kept: &[&str], depth: usize) 
         for child in Dir::new(openat(entry, ".", flags, Mode::empty())?)? {
             let child = child?;
             let name = path_of(child.file_name());
-            if [".", ".."].iter().chain(kept).any(|it| name.as_os_str() == *it) {
+            if [".", ".."].iter().chain(kept).any(|skipped| name.as_os_str() == *skipped) {
                 continue;
             }
             let Some(child) = open_entry(entry.as_fd(), name)? else { continue };
+
             // Without `fs.protected_hardlinks`, a user can link any file into its own directory.
             let found = child.metadata()?;
             if found.is_dir() || found.nlink() == 1 || metadata.uid() != user.id {
@@ -152,8 +166,10 @@ fn change_owner_of_entry(entry: &File, user: User, kept: &[&str], depth: usize) 
             }
         }
     }
+
     if metadata.uid() != user.id && !metadata.is_symlink() {
-        let (owner, group) = (Uid::from_raw(user.id), Gid::from_raw(user.group_id));
+        let owner = Uid::from_raw(user.id);
+        let group = Gid::from_raw(user.group_id);
         chownat(entry, "", Some(owner), Some(group), AtFlags::EMPTY_PATH)?;
     }
     Ok(())

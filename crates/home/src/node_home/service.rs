@@ -107,11 +107,13 @@ impl NodeHome {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(io_error("read", &path))?,
         };
+
         // The file says which program runs as which user, and where root changes owners.
         if !self.trusts(file.metadata().map_err(io_error("read", &path))?.uid()) {
             let why = "root does not own it; delete it, or check it and run `chown root` on it";
             return Err(io_error("trust", &path)(io::Error::other(why)));
         }
+
         let text = io::read_to_string(file).map_err(io_error("read", &path))?;
         serde_json::from_str(&text).map(Some).map_err(|source| HomeError::Corrupt { path, source })
     }
@@ -135,7 +137,8 @@ impl NodeHome {
 
     /// Whether the node's etcd was given to systemd, so that Quorate must not stop it.
     pub fn is_released(&self) -> bool {
-        self.read_service().is_ok_and(|it| it.is_some_and(|it| it.state == ServiceState::Released))
+        let Ok(Some(service)) = self.read_service() else { return false };
+        service.state == ServiceState::Released
     }
 
     /// Where the file system is mounted that the data directory is on, or would be created on.
@@ -147,9 +150,10 @@ impl NodeHome {
         let path = Path::new("/proc/self/mountinfo");
         let table = fs::read(path).map_err(io_error("read", path))?;
         let table = String::from_utf8_lossy(&table);
+
         let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-        let points = points.map(|it| PathBuf::from(it.replace("\\040", " ")));
-        Ok(points.filter(|it| self.data.starts_with(it)).max().unwrap_or_default())
+        let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+        Ok(points.filter(|point| self.data.starts_with(point)).max().unwrap_or_default())
     }
 
     /// Says why the data of an adopted etcd may not be what was `found`: the link to it is lost or
@@ -215,7 +219,7 @@ impl NodeHome {
     ///
     /// [`HomeError`] if `service.json` cannot be read, or the owner cannot be changed.
     pub fn prepare_engine_user(&self) -> Result<Option<(u32, u32)>, HomeError> {
-        let user = self.read_service()?.map(|it| (it.user_id, it.group_id));
+        let user = self.read_service()?.map(|service| (service.user_id, service.group_id));
         let user = user.filter(|(id, _)| *id != rustix::process::geteuid().as_raw());
         if let Some((id, group_id)) = user {
             let changed = change_owner(&self.data.join("member"), User { id, group_id }, &[])

@@ -12,7 +12,9 @@ pub(crate) fn is_blank(data: &Path) -> bool {
     let paths = list_segments(&wal_dir(data)).unwrap_or_default();
     let [path] = &paths[..] else { return false };
     let Ok(mut segment) = SegmentReader::open(path.clone()) else { return false };
-    let (mut crc, mut report) = (None, WalReport::default());
+
+    let mut crc = None;
+    let mut report = WalReport::default();
     while report.last_index == 0 && report.term == 0 {
         match segment.next(&mut crc) {
             Ok(NextRecord::Record { record, bytes }) => {
@@ -49,13 +51,16 @@ mod tests {
     fn is_blank_with(records: &[(i64, Vec<u8>)], change: fn(&mut Vec<u8>)) -> bool {
         let ids = Metadata { member: 1, cluster: 2 }.encode_to_vec();
         let first = [(KIND_CRC, Vec::new()), (KIND_METADATA, ids), (KIND_SNAPSHOT, Vec::new())];
-        let (data, mut bytes, mut crc) = (tempfile::tempdir().unwrap(), Vec::new(), 0);
+        let data = tempfile::tempdir().unwrap();
+        let mut bytes = Vec::new();
+        let mut crc = 0;
         for (kind, data) in first.iter().chain(records) {
             crc = running_checksum(crc, data);
             let record = Record { kind: *kind, crc, data: data.clone().into() };
             write_frame(&mut bytes, &record).unwrap();
         }
         change(&mut bytes);
+
         assert!(!is_blank(data.path()), "without a segment there is no log");
         fs::create_dir_all(wal_dir(data.path())).unwrap();
         let path = wal_dir(data.path()).join(format!("{0:016x}-{0:016x}.wal", 0));
@@ -69,13 +74,14 @@ mod tests {
         let vote = [(KIND_HARD_STATE, HardState { term: 1, commit: 0 }.encode_to_vec())];
         let entry = [(KIND_ENTRY, Entry { term: 1, index: 1, ..Entry::default() }.encode_to_vec())];
         let snapshot = Snapshot { index: 1, term: 1, members: None }.encode_to_vec();
+
         assert!(is_blank_with(&[], |_| ()));
         for used in [&vote, &entry, &[(KIND_SNAPSHOT, snapshot)], &[(99, Vec::new())]] {
             assert!(!is_blank_with(used, |_| ()), "{used:?}");
         }
         // Of the entry, only its length has reached the disk.
-        assert!(is_blank_with(&[], |it| it.extend(16_u64.to_le_bytes())));
+        assert!(is_blank_with(&[], |bytes| bytes.extend(16_u64.to_le_bytes())));
         // This byte belongs to the checksum of the IDs.
-        assert!(!is_blank_with(&entry, |it| it[27] ^= 1));
+        assert!(!is_blank_with(&entry, |bytes| bytes[27] ^= 1));
     }
 }

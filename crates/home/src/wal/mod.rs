@@ -135,7 +135,7 @@ pub fn read_ids(data: &Path) -> Result<Option<WalIds>, WalError> {
             }
             return Err(damage_error(path, 0, "the segment does not say which member writes it"));
         };
-        if found.is_some_and(|it| it != ids) {
+        if found.is_some_and(|earlier_ids| earlier_ids != ids) {
             return Err(damage_error(path, 0, "another member wrote the segment before this one"));
         }
         found = Some(ids);
@@ -152,6 +152,7 @@ pub fn read_ids(data: &Path) -> Result<Option<WalIds>, WalError> {
 pub fn check_records(data: &Path) -> Result<Option<WalReport>, WalError> {
     let paths = list_segments(&wal_dir(data))?;
     let Some(last) = paths.last().cloned() else { return Ok(None) };
+
     let mut report = WalReport { segments: paths.len(), ..WalReport::default() };
     let mut crc = None;
     let mut previous_number = None;
@@ -160,11 +161,14 @@ pub fn check_records(data: &Path) -> Result<Option<WalReport>, WalError> {
         let this_number = sequence_number(&path);
         // If segment 1 is missing, this does not notice it, as etcd's `isValidSeq` does not. The
         // running checksum then does.
-        if previous_number.is_some_and(|it| it != 0 && this_number != Some(it + 1)) {
+        if previous_number
+            .is_some_and(|previous| previous != 0 && this_number != Some(previous + 1))
+        {
             let what = "the segment before this one is missing";
             report.damage = Some(LogDefect { file: path, offset: 0, what: what.to_owned() });
             break;
         }
+
         previous_number = this_number;
         let mut segment = SegmentReader::open(path)?;
         if let Some((defect, torn)) = segment.read_all(&mut crc, &mut report, is_last)? {
@@ -210,6 +214,7 @@ fn list_segments(dir: &Path) -> Result<Vec<PathBuf>, WalError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(io(error)),
     };
+
     let mut paths = Vec::new();
     for entry in entries {
         let path = entry.map_err(io)?.path();
@@ -282,7 +287,8 @@ impl SegmentReader {
                 is_torn,
                 record_ignoring_length,
             })) => {
-                let is_whole = |it: Record| it.crc == running_checksum(crc.unwrap_or(0), &it.data);
+                let is_whole =
+                    |record: Record| record.crc == running_checksum(crc.unwrap_or(0), &record.data);
                 return Ok(if record_ignoring_length.is_some_and(is_whole) {
                     NextRecord::Unreadable(
                         self.defect("the length of a whole record is damaged"),
@@ -294,6 +300,7 @@ impl SegmentReader {
             }
             Err(source) => return Err(WalError::Io { path: self.path.clone(), source }),
         };
+
         let expect = match (record.kind, *crc) {
             (KIND_CRC, None | Some(0)) => record.crc,
             (KIND_CRC, Some(crc)) => crc,
@@ -303,6 +310,7 @@ impl SegmentReader {
             let is_torn = record.kind != KIND_CRC && is_torn(self.offset, &body);
             return Ok(NextRecord::Unreadable(self.defect("the checksum is wrong"), is_torn));
         }
+
         *crc = Some(expect);
         Ok(NextRecord::Record { record, bytes: 8 + body.len() as u64 })
     }
@@ -351,6 +359,7 @@ impl SegmentReader {
             if let Err(what) = add_to_report(&record, report) {
                 return Ok(Some((self.defect(what), false)));
             }
+
             report.has_long_record |= bytes >= MIN_LONG_RECORD_BYTES;
             self.offset += bytes;
             report.bytes += bytes;
@@ -382,8 +391,10 @@ fn running_checksum(crc: u32, data: &[u8]) -> u32 {
 
 fn decode_ids(record: &Record) -> Option<WalIds> {
     let metadata = Metadata::decode(record.data.as_ref()).ok()?;
-    let (member, cluster) = (MemberId(metadata.member), ClusterId(metadata.cluster));
-    (metadata.member != 0).then_some(WalIds { member, cluster })
+    if metadata.member == 0 {
+        return None;
+    }
+    Some(WalIds { member: MemberId(metadata.member), cluster: ClusterId(metadata.cluster) })
 }
 
 /// Adds a record to the report. The error says why the record cannot be a part of this log.
@@ -393,7 +404,7 @@ fn add_to_report(record: &Record, report: &mut WalReport) -> Result<(), &'static
         KIND_CRC => {}
         KIND_METADATA => {
             let ids = decode_ids(record).ok_or("it names no member")?;
-            if report.ids.is_some_and(|it| it != ids) {
+            if report.ids.is_some_and(|earlier_ids| earlier_ids != ids) {
                 return Err("another member wrote the segment before this one");
             }
             report.ids = Some(ids);
@@ -404,6 +415,7 @@ fn add_to_report(record: &Record, report: &mut WalReport) -> Result<(), &'static
             if report.first_index.is_some() && entry.index > report.last_index.saturating_add(1) {
                 return Err("raft entries are missing before this one");
             }
+
             report.first_index.get_or_insert(entry.index);
             report.last_index = entry.index;
             report.end = LogEnd { term: entry.term, index: entry.index };

@@ -131,7 +131,6 @@ pub(super) struct UnreadableFrame {
 /// bits of the length count the record's bytes; the top byte is `0x80 | padding` if zeros pad the
 /// record to a multiple of eight. `left` is the number of bytes from `at` to the end of the file.
 pub(super) fn read_frame(file: &mut impl Read, at: u64, left: u64) -> io::Result<FrameResult> {
-    let mut head = [0; 8];
     if left < 8 {
         file.take(left).read_to_end(&mut Vec::new())?;
         return Ok(if left == 0 {
@@ -140,22 +139,27 @@ pub(super) fn read_frame(file: &mut impl Read, at: u64, left: u64) -> io::Result
             torn_frame("the file ends within a length", None)
         });
     }
+
+    let mut head = [0; 8];
     file.read_exact(&mut head)?;
     let field = u64::from_le_bytes(head);
     if field == 0 {
         return Ok(FrameResult::End);
     }
-    let (length, flags) = (field & (u64::MAX >> 8), field >> 56);
+
+    let length = field & (u64::MAX >> 8);
+    let flags = field >> 56;
     let padding = if flags & 0x80 == 0 { 0 } else { flags & 7 };
     let mut body = Vec::new();
     if length + padding > left - 8 {
-        file.take(if length < MIN_LONG_RECORD_BYTES { 0 } else { MIN_LONG_RECORD_BYTES })
-            .read_to_end(&mut body)?;
+        let limit = if length < MIN_LONG_RECORD_BYTES { 0 } else { MIN_LONG_RECORD_BYTES };
+        file.take(limit).read_to_end(&mut body)?;
         return Ok(torn_frame(
             "the file ends within a record",
             decode_ignoring_length(&body.into()),
         ));
     }
+
     file.take(length + padding).read_to_end(&mut body)?;
     let body = Bytes::from(body);
     let end = usize::try_from(length).unwrap_or(usize::MAX).min(body.len());
@@ -180,6 +184,7 @@ pub(super) fn write_frame(file: &mut impl Write, record: &Record) -> io::Result<
     body.resize(body.len().next_multiple_of(8), 0);
     let padding = body.len() as u64 - length;
     let flags = if padding == 0 { 0 } else { 0x80 | padding };
+
     file.write_all(&(flags << 56 | length).to_le_bytes())?;
     file.write_all(&body)
 }
@@ -199,6 +204,7 @@ pub(super) fn is_torn(at: u64, body: &[u8]) -> bool {
     let to_next_sector = u64::from(SECTOR_BYTES) - (at + 8) % u64::from(SECTOR_BYTES);
     let first = usize::try_from(to_next_sector).unwrap_or(0).min(body.len());
     let (first, others) = body.split_at(first);
+
     let is_zero = |piece: &[u8]| !piece.is_empty() && piece.iter().all(|byte| *byte == 0);
     is_zero(first) || others.chunks(SECTOR_BYTES.into()).any(is_zero)
 }
@@ -208,10 +214,15 @@ pub(super) fn is_torn(at: u64, body: &[u8]) -> bool {
 fn decode_ignoring_length(bytes: &Bytes) -> Option<Record> {
     let mut rest = bytes.as_ref();
     let mut field = |tag: u64| {
-        (decode_varint(&mut rest).ok()? == tag).then(|| decode_varint(&mut rest).ok())?
+        if decode_varint(&mut rest).ok()? != tag {
+            return None;
+        }
+        decode_varint(&mut rest).ok()
     };
-    let (kind, crc, length) = (field(0x08)?, field(0x10)?, field(0x1a)?);
-    let data = rest.get(..usize::try_from(length).ok()?)?;
-    let (kind, crc) = (i64::try_from(kind).ok()?, u32::try_from(crc).ok()?);
+
+    let kind = i64::try_from(field(0x08)?).ok()?;
+    let crc = u32::try_from(field(0x10)?).ok()?;
+    let length = usize::try_from(field(0x1a)?).ok()?;
+    let data = rest.get(..length)?;
     Some(Record { kind, crc, data: bytes.slice_ref(data) })
 }

@@ -38,10 +38,13 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
     if let Some(defect) = &report.damage {
         return Err(io::Error::other(format!("the log is damaged: {defect}")));
     }
+
     let member = report.ids.ok_or_else(|| io::Error::other("there is no log"))?.member.0;
     let metadata = Bytes::from(Metadata { member, cluster: cluster.0 }.encode_to_vec());
     let mut history = MemberHistory::from_snapshot_files(from)?;
-    let (mut read_crc, mut crc) = (None, 0);
+    let mut read_crc = None;
+    let mut crc = 0;
+
     let mut paths = list_segments(&wal_dir(from)).map_err(io::Error::other)?.into_iter().peekable();
     while let Some(path) = paths.next() {
         let target = wal_dir(to).join(path.file_name().unwrap_or_default());
@@ -50,8 +53,10 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
             crc = running_checksum(crc, &data);
             write_frame(&mut file, &Record { kind, crc, data })
         };
+
         write(KIND_CRC, Bytes::new())?;
         write(KIND_METADATA, metadata.clone())?;
+
         let mut reader = SegmentReader::open(path).map_err(io::Error::other)?;
         // The log is not damaged, so an unreadable record is the remains of an interrupted write.
         while let NextRecord::Record { mut record, bytes } =
@@ -64,8 +69,10 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
                 write(record.kind, record.data)?;
             }
         }
+
         if paths.peek().is_none() {
-            let (term, mut index) = (report.term + 1, report.end.index);
+            let term = report.term + 1;
+            let mut index = report.end.index;
             for change in history.changes_to_leave_only(member)? {
                 index += 1;
                 let data = change.encode_to_vec().into();
@@ -74,6 +81,7 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
             }
             write(KIND_HARD_STATE, HardState { term, commit: index }.encode_to_vec().into())?;
         }
+
         file.flush()?;
         file.get_ref().sync_all()?;
     }
@@ -109,7 +117,7 @@ impl MemberHistory {
         let mut history = MemberHistory::default();
         for path in snapshot_files::list(data)? {
             let snapshot = snapshot_files::read(&path)?;
-            history.snapshots.extend(snapshot.and_then(|it| it.metadata?.members));
+            history.snapshots.extend(snapshot.and_then(|snapshot| snapshot.metadata?.members));
         }
         Ok(history)
     }
@@ -130,15 +138,18 @@ impl MemberHistory {
 
     /// The changes after which `own` is the only member, and a voter.
     fn changes_to_leave_only(&self, own: u64) -> io::Result<Vec<ConfChange>> {
-        let with_kind = |kind| self.changes.values().filter(move |it| it.kind == kind);
-        let voters = self.snapshots.iter().flat_map(|it| &it.voters);
-        let voters: BTreeSet<_> = voters.chain(with_kind(ADD_VOTER).map(|it| &it.member)).collect();
+        let with_kind = |kind| self.changes.values().filter(move |change| change.kind == kind);
+        let voters = self.snapshots.iter().flat_map(|snapshot| &snapshot.voters);
+        let voters: BTreeSet<_> =
+            voters.chain(with_kind(ADD_VOTER).map(|change| &change.member)).collect();
         let mut members = voters.clone();
-        members.extend(self.snapshots.iter().flat_map(|it| &it.learners));
-        members.extend(with_kind(ADD_LEARNER).map(|it| &it.member));
-        if !members.remove(&own) || with_kind(REMOVE).any(|it| it.member == own) {
+        members.extend(self.snapshots.iter().flat_map(|snapshot| &snapshot.learners));
+        members.extend(with_kind(ADD_LEARNER).map(|change| &change.member));
+
+        if !members.remove(&own) || with_kind(REMOVE).any(|change| change.member == own) {
             return Err(io::Error::other(quorate_cluster::NotAMember));
         }
+
         // The promotion comes first, because raft panics if the last voter is removed.
         let promotion = (!voters.contains(&own)).then(|| {
             let context = format!(r#"{{"id":{own},"isPromote":true}}"#).into_bytes();
@@ -162,8 +173,9 @@ mod tests {
         };
         let changes = |history: &MemberHistory, own| -> Option<Vec<_>> {
             let changes = history.changes_to_leave_only(own).ok()?;
-            Some(changes.iter().map(|it| (it.kind, it.member)).collect())
+            Some(changes.iter().map(|change| (change.kind, change.member)).collect())
         };
+
         let mut history = MemberHistory::default();
         history.snapshots.push(ConfState { voters: vec![1, 2], learners: Vec::new() });
         for (commit, is_member) in [(7, true), (8, false)] {
@@ -172,6 +184,7 @@ mod tests {
             history.add_record(&removal).unwrap();
             assert_eq!(changes(&history, 1).is_some(), is_member);
         }
+
         assert_eq!((changes(&history, 1), changes(&history, 3)), (None, None));
         history.add_record(&change(7, ADD_LEARNER, 3)).unwrap();
         assert_eq!(changes(&history, 1).unwrap(), [(REMOVE, 2), (REMOVE, 3)]);

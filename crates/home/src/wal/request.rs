@@ -84,11 +84,13 @@ impl Request {
 
     /// The fields are read one by one, because a decoder would skip a request that it does not know.
     fn decode_internal(mut data: Bytes) -> Option<Request> {
-        let (mut sender, mut requests) = (Sender::default(), Vec::new());
+        let mut sender = Sender::default();
+        let mut requests = Vec::new();
         while !data.is_empty() && requests.len() < 2 {
-            let (key, number) = (decode_key(&mut data).ok()?, decode_varint(&mut data).ok()?);
+            let key = decode_key(&mut data).ok()?;
+            let number = decode_varint(&mut data).ok()?;
             let mut body = || {
-                let length = usize::try_from(number).ok().filter(|it| *it <= data.len())?;
+                let length = usize::try_from(number).ok().filter(|length| *length <= data.len())?;
                 Some(data.split_to(length))
             };
             match key {
@@ -98,6 +100,7 @@ impl Request {
                 _ => return None,
             }
         }
+
         match <[_; 1]>::try_from(requests).ok()? {
             [(V2, body)] => V2Request::decode(body).ok().map(Request::V2),
             [(field, body)] => Some(Request::V3 { sender, field, body }),
@@ -121,7 +124,8 @@ impl Request {
             LEASE_REVOKE => Message::decode(body).map(Operation::LeaseRevoke),
             ALARM => {
                 let get = i32::from(AlarmAction::Get);
-                let only_lists = AlarmRequest::decode(body).is_ok_and(|it| it.action == get);
+                let only_lists =
+                    AlarmRequest::decode(body).is_ok_and(|request| request.action == get);
                 return (!only_lists).then_some(Change::Other("a change of the alarms"));
             }
             _ if WITHOUT_EFFECT.contains(&field) => return None,
@@ -130,7 +134,8 @@ impl Request {
             }
             _ => return Some(Change::Other("a request that etcd 3.4 to 3.7 do not have")),
         };
+
         let invalid = Change::Other("a request that cannot be decoded");
-        Some(operation.map_or(invalid, |it| Change::Store(sender, it)))
+        Some(operation.map_or(invalid, |operation| Change::Store(sender, operation)))
     }
 }

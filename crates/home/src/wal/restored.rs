@@ -50,23 +50,29 @@ pub fn read_restored_members(
     if report.term != 1 || report.snapshot != count || !(1..=MAX_MEMBERS).contains(&count) {
         return Ok(None);
     }
-    let (mut members, mut is_restored) = (Vec::new(), true);
+
+    let mut members = Vec::new();
+    let mut is_restored = true;
     for_each_item(data, 0, |item| {
         if let Item::Entry(entry) = item {
             let is_next = entry.index == members.len() as u64 + 1;
-            let added = added_member(entry).filter(|_| is_next);
-            is_restored &= added.is_some();
-            members.extend(added);
+            match added_member(entry) {
+                Some(member) if is_next => members.push(member),
+                _ => is_restored = false,
+            }
         }
         Ok::<_, WalError>(true)
     })?;
+
     Ok((is_restored && members.len() as u64 == count).then_some(members))
 }
 
 fn added_member(entry: Entry) -> Option<RestoredMember> {
-    let is_change = entry.kind == ENTRY_CONF_CHANGE;
-    let change =
-        ConfChange::decode(entry.data).ok().filter(|it| is_change && it.kind == ADD_VOTER)?;
+    let change = ConfChange::decode(entry.data).ok()?;
+    if entry.kind != ENTRY_CONF_CHANGE || change.kind != ADD_VOTER {
+        return None;
+    }
+
     let Context { name, peer_urls } = serde_json::from_slice(&change.context).ok()?;
     Some(RestoredMember { id: MemberId(change.member), name, peer_urls })
 }

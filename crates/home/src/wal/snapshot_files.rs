@@ -56,8 +56,9 @@ impl RaftSnapshot {
     /// parsed may have some.
     pub(super) fn may_have_v2_keys(&self) -> bool {
         let Ok(store) = serde_json::from_slice::<V2Store>(&self.v2_store) else { return true };
-        let keys = store.root.children.and_then(|mut it| it.remove("1")?.children);
-        keys.is_some_and(|it| !it.is_empty())
+        let keys =
+            store.root.children.and_then(|mut directories| directories.remove("1")?.children);
+        keys.is_some_and(|keys| !keys.is_empty())
     }
 }
 
@@ -65,8 +66,8 @@ impl RaftSnapshot {
 /// hex digits.
 pub(super) fn list(data: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(data.join("member/snap"))?;
-    let mut paths = entries.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.extension().is_some_and(|it| it == "snap"));
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "snap"));
     paths.sort();
     Ok(paths)
 }
@@ -77,9 +78,10 @@ pub(super) fn read(path: &Path) -> io::Result<Option<RaftSnapshot>> {
     if file.metadata()?.len() > MAX_FILE_BYTES {
         return Err(io::Error::other(format!("it has more than {MAX_FILE_BYTES} bytes")));
     }
+
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
-    Ok(SnapshotFile::decode(Bytes::from(content)).ok().and_then(|it| it.snapshot))
+    Ok(SnapshotFile::decode(Bytes::from(content)).ok().and_then(|decoded| decoded.snapshot))
 }
 
 /// The newest snapshot of a data dir that can be decoded.
@@ -88,6 +90,7 @@ pub(super) fn read_newest(data: &Path) -> Result<Option<RaftSnapshot>, WalError>
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         paths => paths.map_err(|source| WalError::Io { path: data.to_owned(), source })?,
     };
+
     let read = |path: PathBuf| read(&path).map_err(|source| WalError::Io { path, source });
     paths.into_iter().rev().find_map(|path| read(path).transpose()).transpose()
 }

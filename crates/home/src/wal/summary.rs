@@ -56,7 +56,7 @@ pub fn summarize(data: &Path) -> Result<Option<LogSummary>, WalError> {
     for_each_item(data, replay.snapshot, |item| {
         match item {
             Item::Entry(entry) => return Ok(replay.add(&entry).is_some()),
-            Item::Snapshot(it) => replay.summary.may_have_client_writes |= it.index > 0,
+            Item::Snapshot(snapshot) => replay.summary.may_have_client_writes |= snapshot.index > 0,
             Item::HardState(_) => {}
         }
         Ok::<_, WalError>(true)
@@ -82,10 +82,16 @@ struct Replay {
 impl Replay {
     fn new(member: u64, snapshot: Option<RaftSnapshot>) -> Replay {
         let may_have_v2_keys = snapshot.as_ref().is_some_and(RaftSnapshot::may_have_v2_keys);
-        let metadata = snapshot.and_then(|it| it.metadata).unwrap_or_default();
+        let metadata = snapshot.and_then(|snapshot| snapshot.metadata).unwrap_or_default();
         let members = metadata.members.unwrap_or_default();
-        let role = (members.voters.contains(&member).then_some(RaftRole::Voter))
-            .or(members.learners.contains(&member).then_some(RaftRole::Learner));
+        let role = if members.voters.contains(&member) {
+            Some(RaftRole::Voter)
+        } else if members.learners.contains(&member) {
+            Some(RaftRole::Learner)
+        } else {
+            None
+        };
+
         let summary = LogSummary {
             role,
             last_index: metadata.index,
@@ -104,13 +110,16 @@ impl Replay {
         if entry.index - 1 > self.summary.last_index {
             return None;
         }
+
         // An entry replaces those that a former leader had written from its index on.
         drop(self.changes.split_off(&entry.index));
         self.summary.last_index = entry.index;
+
         if entry.kind == ENTRY_CONF_CHANGE {
             let change = ConfChange::decode(entry.data.clone()).ok()?;
-            self.changes
-                .extend((change.member == self.member).then_some((entry.index, change.kind)));
+            if change.member == self.member {
+                self.changes.insert(entry.index, change.kind);
+            }
             return Some(());
         }
         match Request::decode(&entry.data)? {
@@ -125,6 +134,7 @@ impl Replay {
         if method == "PUT" && path.starts_with(b"/0/") {
             return;
         }
+
         let is_write = matches!(method.as_str(), "PUT" | "POST");
         self.summary.last_v2_request = Some(index);
         self.summary.may_have_client_writes |= is_write;
@@ -132,7 +142,8 @@ impl Replay {
     }
 
     fn finish(self) -> LogSummary {
-        let (mut role, mut was_updated) = (self.summary.role, false);
+        let mut role = self.summary.role;
+        let mut was_updated = false;
         for kind in self.changes.into_values() {
             match (kind, role) {
                 (ADD_LEARNER, None) => role = Some(RaftRole::Learner),
@@ -160,7 +171,9 @@ mod tests {
             }
             replay.finish().role
         };
-        let (added, updated) = ((1, ADD_LEARNER, 7), (2, UPDATE, 7));
+        let added = (1, ADD_LEARNER, 7);
+        let updated = (2, UPDATE, 7);
+
         assert_eq!(role(&[added, updated, (3, ADD_VOTER, 8)]), Some(RaftRole::Learner));
         assert_eq!(role(&[added, updated, (3, ADD_VOTER, 7)]), Some(RaftRole::MaybePromoted));
         assert_eq!(role(&[added, (2, ADD_VOTER, 7), (3, UPDATE, 7)]), Some(RaftRole::Voter));

@@ -62,9 +62,11 @@ impl LogTail {
         let applied_index = database.applied_index;
         let mut tail = LogTail { data: data.to_owned(), applied_index, ..LogTail::default() };
         let mut scan = Scan::default();
+
         // etcd 3.4 has the members of a snapshot only in these files, and not in its log.
-        if let Some(it) = snapshot_files::read_newest(data)?.and_then(|it| it.metadata) {
-            scan.add_snapshot(it.index, it.members, applied_index);
+        let newest_snapshot = snapshot_files::read_newest(data)?;
+        if let Some(metadata) = newest_snapshot.and_then(|snapshot| snapshot.metadata) {
+            scan.add_snapshot(metadata.index, metadata.members, applied_index);
         }
         for_each_item(data, 0, |item| {
             match item {
@@ -72,19 +74,24 @@ impl LogTail {
                     return Ok(scan.add_entry(&entry).and_then(|()| tail.add(&entry)).is_some());
                 }
                 Item::Entry(_) => {}
-                Item::HardState(it) => scan.commit_index = it.commit,
-                Item::Snapshot(it) => scan.add_snapshot(it.index, it.members, applied_index),
+                Item::HardState(state) => scan.commit_index = state.commit,
+                Item::Snapshot(snapshot) => {
+                    scan.add_snapshot(snapshot.index, snapshot.members, applied_index);
+                }
             }
             Ok::<_, WalError>(true)
         })?;
+
         if scan.has_later_snapshot {
             return Ok(None);
         }
-        if scan.entries.is_some_and(|(first, _)| first - 1 > scan.snapshot.0) {
+        let (snapshot_index, _) = scan.snapshot;
+        if scan.entries.is_some_and(|(first, _)| first - 1 > snapshot_index) {
             let what = "the snapshot from which it goes on is missing in member/snap";
             return Err(damage_error(wal_dir(data), 0, what));
         }
-        let last_index = scan.entries.map_or(0, |it| it.1).max(scan.snapshot.0);
+
+        let last_index = scan.entries.map_or(0, |(_, last)| last).max(snapshot_index);
         tail.is_behind_database = last_index < applied_index;
         tail.members = scan.members(database);
         Ok(Some(tail))
@@ -96,7 +103,12 @@ impl LogTail {
             self.hashes.clear();
             return Some(());
         };
-        self.hashes.truncate(usize::try_from(before).ok().filter(|it| *it <= self.hashes.len())?);
+        let before = usize::try_from(before).ok()?;
+        if before > self.hashes.len() {
+            return None;
+        }
+
+        self.hashes.truncate(before);
         self.hashes.push(hash_of(entry));
         self.bytes += entry.data.len() as u64;
         Some(())
@@ -118,17 +130,22 @@ impl LogTail {
             if !is_next || self.hashes.get(count) != Some(&hash_of(&entry)) {
                 return Ok(true);
             }
+
             let Entry { kind, data, .. } = entry;
             count += 1;
             let change = if kind == ENTRY_CONF_CHANGE {
-                let is_update = ConfChange::decode(data).is_ok_and(|it| it.kind == UPDATE);
+                let is_update = ConfChange::decode(data).is_ok_and(|change| change.kind == UPDATE);
                 is_update.then_some(Change::Other("a change of a peer URL"))
             } else {
                 let Some(request) = Request::decode(&data) else { return Ok(false) };
                 request.into_change()
             };
-            change.map_or(Ok(()), &mut visit).map(|()| true)
+            if let Some(change) = change {
+                visit(change)?;
+            }
+            Ok::<_, E>(true)
         })?;
+
         if count < self.hashes.len() {
             return Err(damage_error(wal_dir(&self.data), 0, "it has changed meanwhile").into());
         }
@@ -143,7 +160,10 @@ fn hash_of(Entry { kind, term, data, .. }: &Entry) -> u64 {
 impl Scan {
     fn add_snapshot(&mut self, index: u64, members: Option<ConfState>, applied_index: u64) {
         self.has_later_snapshot |= index > applied_index;
-        if let Some(members) = members.filter(|_| index > self.snapshot.0) {
+        let (newest_index, _) = self.snapshot;
+        if let Some(members) = members
+            && index > newest_index
+        {
             self.snapshot = (index, members);
         }
     }
@@ -152,7 +172,9 @@ impl Scan {
     fn add_entry(&mut self, entry: &Entry) -> Option<()> {
         let previous = entry.index.checked_sub(1)?;
         let connected = self.entries.filter(|(first, last)| (*first..=*last).contains(&previous));
-        self.entries = Some((connected.map_or(entry.index, |it| it.0), entry.index));
+        let first = connected.map_or(entry.index, |(first, _)| first);
+        self.entries = Some((first, entry.index));
+
         drop(self.member_changes.split_off(&entry.index));
         match entry.kind {
             ENTRY_NORMAL => {}
@@ -171,8 +193,10 @@ impl Scan {
         let (snapshot_index, ConfState { voters, learners }) = &self.snapshot;
         let mut members: BTreeSet<_> =
             voters.iter().chain(learners).copied().map(MemberId).collect();
+
         let applied_index = database.applied_index;
-        for (&index, change) in self.member_changes.iter().filter(|it| it.0 > snapshot_index) {
+        let later_changes = self.member_changes.iter().filter(|(index, _)| *index > snapshot_index);
+        for (&index, change) in later_changes {
             let member = MemberId(change.member);
             // An addition that etcd has refused, as for a peer URL that is taken, stays in the log.
             let may_be_added = index > applied_index || database.members.contains_key(&member);
@@ -182,8 +206,10 @@ impl Scan {
                 _ => false,
             };
         }
+
         // etcd may apply an entry before it has written it, so the database can know more than the log.
-        if applied_index > self.entries.map_or(0, |it| it.1).max(*snapshot_index) {
+        let last_index = self.entries.map_or(0, |(_, last)| last).max(*snapshot_index);
+        if applied_index > last_index {
             members.extend(database.members.keys());
         }
         members
@@ -200,18 +226,23 @@ pub fn read_records_as_log(
 ) -> Result<Option<(BTreeSet<MemberId>, Vec<Change>)>, WalError> {
     use super::record::{Record, write_frame};
     let write = || {
-        let (data, mut segment, mut crc) = (tempfile::tempdir()?, Vec::new(), 0);
+        let data = tempfile::tempdir()?;
+        let mut segment = Vec::new();
+        let mut crc = 0;
         for (kind, data) in records {
             crc = super::running_checksum(crc, data);
             write_frame(&mut segment, &Record { kind: *kind, crc, data: data.clone().into() })?;
         }
+
         std::fs::create_dir_all(wal_dir(data.path()))?;
         std::fs::write(wal_dir(data.path()).join(format!("{0:016x}-{0:016x}.wal", 0)), segment)?;
         Ok(data)
     };
     let data = write().map_err(|source| WalError::Io { path: std::env::temp_dir(), source })?;
+
     // An import runs these readers too, and they must not panic either.
     drop((super::check_records(data.path()), super::summarize(data.path())));
+
     let Some(tail) = LogTail::read(data.path(), database)? else { return Ok(None) };
     let mut changes = Vec::new();
     tail.for_each_change(|change| {
@@ -233,7 +264,8 @@ mod tests {
     fn record(word: &str) -> (i64, Vec<u8>) {
         let number = |digit: u8| u64::from(digit - b'0');
         let entry = |index, kind, data: Vec<u8>| {
-            let (term, index) = (1 + u64::from(word.ends_with('\'')), number(index));
+            let term = 1 + u64::from(word.ends_with('\''));
+            let index = number(index);
             (KIND_ENTRY, Entry { kind, term, index, data: data.into() }.encode_to_vec())
         };
         match *word.as_bytes() {
@@ -256,17 +288,19 @@ mod tests {
 
     /// The members and the keys that are put, for a database with this applied index and these members.
     fn read(log: &str, applied_index: u64, listed: &str) -> String {
-        let members = listed.bytes().map(|it| (MemberId(it.into()), Vec::new())).collect();
+        let members = listed.bytes().map(|letter| (MemberId(letter.into()), Vec::new())).collect();
         let database = Bookkeeping { applied_index, members, ..Bookkeeping::default() };
         let records: Vec<_> = log.split(' ').map(record).collect();
+
         let (members, changes) = match read_records_as_log(&records, &database) {
             Ok(Some(found)) => found,
             Ok(None) => return "outdated".to_owned(),
             Err(_) => return "damaged".to_owned(),
         };
-        let members = members.iter().map(|it| u8::try_from(it.0).unwrap());
+
+        let members = members.iter().map(|member| u8::try_from(member.0).unwrap());
         let keys = changes.iter().map(|change| match change {
-            Change::Store(_, Operation::Put(it)) => it.key[0],
+            Change::Store(_, Operation::Put(put)) => put.key[0],
             other => panic!("{other:?}"),
         });
         String::from_utf8(members.chain([b' ']).chain(keys).collect()).unwrap()

@@ -24,10 +24,13 @@ pub(super) fn for_each_item<E: From<WalError>>(
 ) -> Result<(), E> {
     let mut paths = list_segments(&wal_dir(data))?.into_iter().peekable();
     while let Some(path) = paths.next() {
-        if paths.peek().and_then(|it| first_index(it)).is_some_and(|it| it <= from_index) {
+        let next_first_index = paths.peek().and_then(|next| first_index(next));
+        if next_first_index.is_some_and(|index| index <= from_index) {
             continue;
         }
-        let (mut reader, mut crc) = (SegmentReader::open(path)?, None);
+
+        let mut reader = SegmentReader::open(path)?;
+        let mut crc = None;
         loop {
             let (record, bytes) = match reader.next(&mut crc)? {
                 NextRecord::Record { record, bytes } => (record, bytes),
@@ -35,16 +38,23 @@ pub(super) fn for_each_item<E: From<WalError>>(
                 NextRecord::Unreadable(_, true) if paths.peek().is_none() => break,
                 NextRecord::Unreadable(defect, _) => return Err(WalError::Damaged(defect).into()),
             };
+
             let item = match record.kind {
                 KIND_ENTRY => Some(Message::decode(record.data).map(Item::Entry)),
                 KIND_HARD_STATE => Some(Message::decode(record.data).map(Item::HardState)),
                 KIND_SNAPSHOT => Some(Message::decode(record.data).map(Item::Snapshot)),
                 _ => None,
             };
-            if !item.map_or(Ok(true), |it| it.map_or(Ok(false), &mut visit))? {
+            let is_valid = match item {
+                Some(Ok(item)) => visit(item)?,
+                Some(Err(_)) => false,
+                None => true,
+            };
+            if !is_valid {
                 let what = "this entry cannot be decoded, or those before it are missing";
                 return Err(WalError::Damaged(reader.defect(what)).into());
             }
+
             reader.offset += bytes;
         }
     }
@@ -53,5 +63,6 @@ pub(super) fn for_each_item<E: From<WalError>>(
 
 /// The index of a segment's first entry, from its name.
 fn first_index(segment: &Path) -> Option<u64> {
-    u64::from_str_radix(segment.file_stem()?.to_str()?.split_once('-')?.1, 16).ok()
+    let (_, index) = segment.file_stem()?.to_str()?.split_once('-')?;
+    u64::from_str_radix(index, 16).ok()
 }

@@ -36,6 +36,7 @@ impl EtcdData {
     /// Reads the whole log, and of the database all but the keys.
     pub(super) fn open(data: &Path) -> Result<EtcdData, ImportError> {
         let file = lock_database(data)?;
+
         let report = wal::check_records(data)?;
         let report =
             report.ok_or_else(|| ImportError::unsuitable("it has no log", FIND_THE_LOG))?;
@@ -43,8 +44,10 @@ impl EtcdData {
             return Err(WalError::Damaged(defect).into());
         }
         let ids = report.ids.ok_or_else(|| ImportError::damaged("its log names no member"))?;
+
         let database = snapshot_file::read_bookkeeping(&file)?;
         check_version(&database)?;
+
         let outdated = "its database is older than its last raft snapshot";
         let tail = LogTail::read(data, &database)?;
         let tail = tail.ok_or_else(|| ImportError::unsuitable(outdated, RUN_ETCD_ONCE))?;
@@ -54,10 +57,12 @@ impl EtcdData {
                 FIND_THE_LOG,
             ));
         }
+
         let mut restored = wal::read_restored_members(data, &report)?.unwrap_or_default();
-        if restored.iter().all(|it| it.id != ids.member) {
+        if restored.iter().all(|member| member.id != ids.member) {
             restored.clear();
         }
+
         let etcd = EtcdData { ids, term: report.term, file, database, tail, restored };
         if etcd.restored.is_empty() {
             etcd.check_is_only_member()?;
@@ -68,7 +73,8 @@ impl EtcdData {
 
     /// The flags do not tell this, because kubeadm's first node lists only itself for ever.
     fn check_is_only_member(&self) -> Result<(), ImportError> {
-        let (own, members) = (self.ids.member, &self.tail.members);
+        let own = self.ids.member;
+        let members = &self.tail.members;
         if members.iter().eq([&own]) {
             return Ok(());
         }
@@ -77,6 +83,7 @@ impl EtcdData {
                 format!("member {own} was removed from its cluster, or has not joined it yet");
             return Err(ImportError::unsuitable(why, "use the data of a member that is left"));
         }
+
         let why = format!(
             "member {own} is one of {}, and the engines cannot share a cluster",
             members.len()
@@ -95,11 +102,13 @@ impl EtcdData {
                        alarm, and write any key";
             return Err(ImportError::unsuitable("an alarm is active", fix));
         }
-        if wal::summarize(data)?.is_some_and(|it| it.may_have_v2_keys) {
+
+        if wal::summarize(data)?.is_some_and(|summary| summary.may_have_v2_keys) {
             let fix = "start that etcd, move them to the v3 API or leave them behind, and move with a \
                        snapshot";
             return Err(ImportError::unsuitable("it has or recently had keys of the v2 API", fix));
         }
+
         self.tail.for_each_change(|change| match change {
             Change::Store(..) => Ok(()),
             Change::Other(what) => Err(unapplied_error(what)),
@@ -108,9 +117,9 @@ impl EtcdData {
 
     /// The peer URLs in the member list, if the data has them.
     pub(super) fn peer_urls(&self) -> Option<&Vec<String>> {
-        let restored = self.restored.iter().find(|it| it.id == self.ids.member);
+        let restored = self.restored.iter().find(|member| member.id == self.ids.member);
         let listed = self.database.members.get(&self.ids.member);
-        restored.map(|it| &it.peer_urls).or(listed).filter(|it| !it.is_empty())
+        restored.map(|member| &member.peer_urls).or(listed).filter(|urls| !urls.is_empty())
     }
 
     /// Whether the data was restored for a cluster of several members.
@@ -143,6 +152,7 @@ fn lock_database(data: &Path) -> Result<File, ImportError> {
             opened.map_err(|source| HomeError::Io { action: "open", path: path.clone(), source })?
         }
     };
+
     match file.try_lock() {
         Ok(()) if !wal::is_in_use(data)? => Ok(file),
         Err(TryLockError::Error(source)) => {
@@ -154,10 +164,12 @@ fn lock_database(data: &Path) -> Result<File, ImportError> {
 
 fn check_version(database: &Bookkeeping) -> Result<(), ImportError> {
     let Some(version) = &database.cluster_version else { return Ok(()) };
-    let minor = version.strip_prefix("3.").and_then(|it| it.split('.').next()?.parse::<u32>().ok());
-    if minor.is_some_and(|it| it <= NEWEST_MINOR_VERSION) {
+    let minor =
+        version.strip_prefix("3.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
+    if minor.is_some_and(|minor| minor <= NEWEST_MINOR_VERSION) {
         return Ok(());
     }
+
     let why =
         format!("it is of etcd {:.20}, which this release does not know", version.escape_debug());
     Err(ImportError::unsuitable(why, "upgrade Quorate, or move with a standby"))

@@ -141,6 +141,7 @@ mod tests {
                 }
             }
         });
+
         let answered = is_answered(&url).await;
         server.abort();
         answered

@@ -20,6 +20,7 @@ impl Founders {
         for (name, url) in &config.initial_cluster {
             urls_by_name.entry(name).or_default().push(url.clone());
         }
+
         let id_of = |urls: &[String]| {
             founding_member_id(urls.iter().map(String::as_str), &config.initial_cluster_token)
         };
@@ -30,7 +31,7 @@ impl Founders {
 
     /// The IDs of the cluster and of this node's member if it starts as `new`.
     pub(crate) fn ids(&self) -> (ClusterId, MemberId) {
-        (founding_cluster_id(self.members.iter().map(|it| it.id)), self.own)
+        (founding_cluster_id(self.members.iter().map(|member| member.id)), self.own)
     }
 }
 
@@ -44,5 +45,5 @@ pub(crate) fn derive_founding_id(config: &NodeConfig) -> FoundingId {
 /// A peer URL that occurs more than once in an initial cluster.
 pub(crate) fn find_repeated_url(members: &[(String, String)]) -> Option<&String> {
     let urls = || members.iter().map(|(_, url)| url);
-    urls().find(|url| urls().filter(|it| it == url).count() > 1)
+    urls().find(|url| urls().filter(|other| other == url).count() > 1)
 }

@@ -25,11 +25,12 @@ type LocalMemberLists = BTreeMap<String, PeerMembers>;
 pub(crate) async fn find_quorum_answer(peers: &[String], tls: &NodeTls) -> Option<MemberList> {
     let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
     let endpoints: BTreeSet<_> =
-        all_members(&lists).flat_map(|it| it.client_urls.iter().cloned()).collect();
+        all_members(&lists).flat_map(|member| member.client_urls.iter().cloned()).collect();
     let endpoints: Vec<_> = endpoints.into_iter().collect();
     if endpoints.is_empty() || !does_quorum_answer(peers, &lists, tls).await {
         return None;
     }
+
     // The client URLs may be local to each member's host, and not every engine confirms its list on
     // the peer port.
     tokio::select! {
@@ -59,13 +60,17 @@ async fn ask_client_ports(
     match tls.client(PEER_TIMEOUT).linearizable_members(endpoints).await {
         Err(error) if error.is_unauthorized() => find_answer_without_login(lists, tls).await,
         // On this host, a local client URL may belong to another cluster.
-        answer => answer.ok().filter(|it| lists.values().any(|list| list.cluster == it.cluster)),
+        answer => answer
+            .ok()
+            .filter(|confirmed| lists.values().any(|list| list.cluster == confirmed.cluster)),
     }
 }
 
 /// The size of a member's database in bytes, from its peer port or else from its client port.
 pub(crate) async fn read_db_size(member: &Member, tls: &NodeTls) -> Option<u64> {
-    let (peer_url, client_url) = (member.peer_urls.first()?, member.client_urls.first()?);
+    let peer_url = member.peer_urls.first()?;
+    let client_url = member.client_urls.first()?;
+
     match tls.peer_client().db_size(peer_url, PEER_TIMEOUT).await {
         Ok(size) => Some(size),
         Err(ClientError::Timeout { .. }) => None,
@@ -77,17 +82,22 @@ pub(crate) async fn read_db_size(member: &Member, tls: &NodeTls) -> Option<u64> 
 /// check makes the linearizable read, and then its peer port tells its list. The client URL may be
 /// that of a load balancer, so a list counts only if a quorum of its voters has told the same.
 async fn find_answer_without_login(lists: &LocalMemberLists, tls: &NodeTls) -> Option<MemberList> {
-    let members: BTreeMap<_, _> =
-        all_members(lists).filter(|it| it.is_started()).map(|it| (it.id, it)).collect();
+    let members: BTreeMap<_, _> = all_members(lists)
+        .filter(|member| member.is_started())
+        .map(|member| (member.id, member))
+        .collect();
     let mut reads: FuturesUnordered<_> =
-        members.into_values().map(|it| read_list_if_healthy(it, tls)).collect();
+        members.into_values().map(|member| read_list_if_healthy(member, tls)).collect();
+
     let mut told = BTreeMap::new();
     while let Some(answer) = reads.next().await {
         let Some((id, PeerMembers { cluster, members })) = answer else { continue };
-        let ids: Vec<_> = members.iter().map(|it| it.id).collect();
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
         told.insert(id, (cluster, ids));
-        let voters = members.iter().filter(|it| it.role == Role::Voter && it.is_started());
-        let agreeing = voters.clone().filter(|it| told.get(&it.id) == told.get(&id)).count();
+
+        let voters =
+            members.iter().filter(|member| member.role == Role::Voter && member.is_started());
+        let agreeing = voters.clone().filter(|voter| told.get(&voter.id) == told.get(&id)).count();
         if agreeing >= quorum(voters.count()) {
             return Some(MemberList { cluster, members, leader: None });
         }
@@ -98,6 +108,7 @@ async fn find_answer_without_login(lists: &LocalMemberLists, tls: &NodeTls) -> O
 async fn read_list_if_healthy(member: &Member, tls: &NodeTls) -> Option<(MemberId, PeerMembers)> {
     let version = tls.peer_client().version(member.peer_urls.first()?, PEER_TIMEOUT).await.ok()?;
     let has_v2_api = EtcdVersion::from_number(&version.server).is_some_and(EtcdVersion::has_v2_api);
+
     for url in &member.client_urls {
         let has_read = if has_v2_api {
             reads_before_refusing(url, tls).await
@@ -117,7 +128,7 @@ async fn read_list_if_healthy(member: &Member, tls: &NodeTls) -> Option<(MemberI
 /// caller (`Range` in their `v3_server.go`), so the refusal of a read proves as much.
 async fn reads_before_refusing(client_url: &str, tls: &NodeTls) -> bool {
     let error = tls.client(PEER_TIMEOUT).get(client_url, &[0], false).await.err();
-    error.is_none_or(|it| it.is_unauthorized())
+    error.is_none_or(|error| error.is_unauthorized())
 }
 
 /// The member list of a cluster with two voters, of which one has started and the other one is this
@@ -134,12 +145,16 @@ pub(crate) async fn list_of_only_started_voter(
 ) -> Option<MemberList> {
     let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
     lists.into_iter().find_map(|(url, list)| {
-        let voters: Vec<_> = list.members.iter().filter(|it| it.role == Role::Voter).collect();
-        let is_voter_at = |other: bool| {
-            let urls = if other { std::slice::from_ref(&url) } else { own_urls };
-            voters.iter().any(|it| it.is_started() == other && have_common_url(&it.peer_urls, urls))
+        let voters: Vec<_> =
+            list.members.iter().filter(|member| member.role == Role::Voter).collect();
+        let has_voter = |is_started: bool, urls: &[String]| {
+            voters.iter().any(|voter| {
+                voter.is_started() == is_started && have_common_url(&voter.peer_urls, urls)
+            })
         };
-        let are_both_there = voters.len() == 2 && is_voter_at(true) && is_voter_at(false);
+        let are_both_there = voters.len() == 2
+            && has_voter(true, std::slice::from_ref(&url))
+            && has_voter(false, own_urls);
         are_both_there.then_some(MemberList {
             cluster: list.cluster,
             members: list.members,
@@ -150,7 +165,7 @@ pub(crate) async fn list_of_only_started_voter(
 
 /// The members in all of these lists.
 fn all_members(lists: &LocalMemberLists) -> impl Iterator<Item = &Member> {
-    lists.values().flat_map(|it| &it.members)
+    lists.values().flat_map(|list| &list.members)
 }
 
 /// Asks each of these peer URLs for the local member list. URLs that do not answer are left out.
@@ -166,14 +181,16 @@ async fn read_local_lists(urls: BTreeSet<String>, tls: &NodeTls) -> LocalMemberL
 /// lists. Each port is asked only once. Members that were added and have not started cannot answer
 /// and do not count; the linearizable read that follows shows whether the others are a quorum.
 async fn does_quorum_answer(peers: &[String], lists: &LocalMemberLists, tls: &NodeTls) -> bool {
-    let listed = all_members(lists).flat_map(|it| &it.peer_urls);
+    let listed = all_members(lists).flat_map(|member| &member.peer_urls);
     let not_yet_asked = listed.filter(|url| !peers.contains(url)).cloned().collect();
     let others = read_local_lists(not_yet_asked, tls).await;
+
     let answers = |url: &String| lists.contains_key(url) || others.contains_key(url);
     lists.values().any(|list| {
-        let voters = list.members.iter().filter(|it| it.role == Role::Voter && it.is_started());
+        let voters =
+            list.members.iter().filter(|member| member.role == Role::Voter && member.is_started());
         let voters: Vec<_> = voters.collect();
-        let answering = voters.iter().filter(|it| it.peer_urls.iter().any(answers)).count();
+        let answering = voters.iter().filter(|voter| voter.peer_urls.iter().any(answers)).count();
         !voters.is_empty() && answering >= quorum(voters.len())
     })
 }
@@ -204,6 +221,7 @@ mod tests {
         let body = json!(urls.iter().enumerate().map(voter).collect::<Vec<_>>()).to_string();
         let head = format!("X-Etcd-Cluster-ID: c1\r\nContent-Length: {}", body.len());
         let answer = format!("HTTP/1.1 200 OK\r\n{head}\r\n\r\n{body}");
+
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             asked.fetch_add(1, Ordering::Relaxed);
@@ -240,10 +258,12 @@ mod tests {
         for (listener, asked) in listeners.into_iter().zip(&asked) {
             tokio::spawn(serve_members(listener, urls.clone(), started, Arc::clone(asked)));
         }
-        let (peers, tls) = (&urls[..known], &NodeTls::default());
+
+        let peers = &urls[..known];
+        let tls = &NodeTls::default();
         let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
         let has_quorum = does_quorum_answer(peers, &lists, tls).await;
-        (has_quorum, asked.iter().map(|it| it.load(Ordering::Relaxed)).collect())
+        (has_quorum, asked.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 
     #[tokio::test]
@@ -276,6 +296,7 @@ mod tests {
             };
             (ask(&urls[1]).await, ask(&"http://127.0.0.1:1".to_owned()).await)
         };
+
         assert_eq!(accepts_list(1, 2).await, (true, false));
         // If both voters have started, this node may have voted already. Of three voters, the two
         // others can be a quorum.

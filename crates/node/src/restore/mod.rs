@@ -106,6 +106,7 @@ pub async fn restore(
     let data_dir = home.data_dir();
     check_empty(&data_dir)?;
     let former_home_lock = lock_former_home(home)?;
+
     let mut target = Target::create(&data_dir)?;
     abort_if_requested("snapshot-restore", "marked");
     create_layout(&data_dir, options.layout)?;
@@ -115,6 +116,7 @@ pub async fn restore(
     let mut keys = KeyCounter::default();
     let (data, summary) = import_and_verify(&file, &data_dir, options, &mut keys)?;
     abort_if_requested("snapshot-restore", "records");
+
     let mut state = restored_state(&summary, options.revision_bump)?;
     if options.drops_auth {
         state.auth = AuthData::default();
@@ -122,7 +124,8 @@ pub async fn restore(
     // A member without the users must not form a cluster with members that have them.
     let content_hash = if state.auth == summary.auth { summary.hash } else { !summary.hash };
     let cluster = restored_cluster_id(&founders, content_hash, state.revision);
-    let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
+    let stamp = new_stamp(cluster, member, None)
+        .map_err(|refusal| RestoreError::Refused(refusal.detail))?;
     finish_import(data, &data_dir, &state, &stamp, founders).await?;
     abort_if_requested("snapshot-restore", "log");
 
@@ -149,9 +152,13 @@ fn import_and_verify(
     let (imported, verified) = thread::scope(|scope| {
         let mut copy = file.clone();
         let verifier = has_checksum.then(|| scope.spawn(move || check_checksum(&mut copy)));
-        let imported = import_records(file.clone(), data_dir, &mut |it| keys.add(it));
-        (imported, verifier.map(|it| it.join().unwrap_or_else(|it| panic::resume_unwind(it))))
+        let imported = import_records(file.clone(), data_dir, &mut |head| keys.add(head));
+        let verified = verifier.map(|verifier| {
+            verifier.join().unwrap_or_else(|payload| panic::resume_unwind(payload))
+        });
+        (imported, verified)
     });
+
     // The two threads have read different bytes then, which also explains any error of theirs.
     if file.has_changed().map_err(FileError::Io)? {
         return refuse(CHANGED);
@@ -170,7 +177,7 @@ fn import_records(
     let mut data = RestoredData::create(&engine_dir(data_dir))?;
     let summary = if let Some(mut packed) = PackedFile::open(&mut file)? {
         packed.read_blocks(|block| {
-            block.heads().for_each(|it| visit(&it));
+            block.heads().for_each(|head| visit(&head));
             data.append_block(block).map_err(RestoreError::Store)
         })?;
         packed.summary().clone()
@@ -209,7 +216,7 @@ fn checked_founders(config: &NodeConfig) -> Result<Founders, RestoreError> {
             "--initial-cluster has no member {name:?}; add it, or correct --name"
         ));
     };
-    check_listed_address(config).map_err(|it| RestoreError::Refused(it.detail))?;
+    check_listed_address(config).map_err(|refusal| RestoreError::Refused(refusal.detail))?;
     Ok(founders)
 }
 
@@ -222,7 +229,7 @@ pub(crate) fn restored_cluster_id(
     revision: i64,
 ) -> ClusterId {
     let content = founding_member_id(iter::empty::<&str>(), &format!("{file_hash} {revision}"));
-    founding_cluster_id(founders.iter().map(|it| it.id).chain([content]))
+    founding_cluster_id(founders.iter().map(|founder| founder.id).chain([content]))
 }
 
 /// Verifies the SHA-256 at the end of a file in etcd's format.
@@ -245,6 +252,7 @@ fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredState, Restore
             MAX_REVISION - summary.revision
         ));
     }
+
     let compacted = if bump == 0 { summary.compacted } else { revision };
     Ok(RestoredState { revision, compacted, ..state_of(summary) })
 }
@@ -261,6 +269,7 @@ fn lock_former_home(home: &NodeHome) -> Result<Option<HomeLock>, RestoreError> {
     if home.read_stamp()?.is_none() {
         return Ok(None);
     }
+
     if home.config_env_path().exists() {
         return refuse(format!(
             "{dir} belongs to `quorate up`, which restores with spec.restore or `quorate recover`; \
@@ -278,6 +287,7 @@ fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
     if visible_entries(data_dir).map_err(unlisted)?.is_empty() {
         return Ok(());
     }
+
     Work::SnapshotRestore.check_data_usable(data_dir).map_err(RestoreError::Refused)?;
     let dir = data_dir.display();
     refuse(format!("--data-dir {dir} is not empty; move its content away, or choose another one"))
@@ -289,9 +299,10 @@ fn visible_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut names = entries.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>()?;
-    names.retain(|it| it != "lost+found" && !it.as_encoded_bytes().starts_with(b"."));
-    Ok(names.into_iter().map(|it| dir.join(it)).collect())
+
+    let mut names = entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != "lost+found" && !name.as_encoded_bytes().starts_with(b"."));
+    Ok(names.into_iter().map(|name| dir.join(name)).collect())
 }
 
 /// The locked data directory. Unless the restore is complete, its data is removed on drop.

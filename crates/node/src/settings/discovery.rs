@@ -69,13 +69,17 @@ impl Discovery {
     pub(super) fn take_from(config: &mut NodeConfig) -> Result<Option<Discovery>, SettingFault> {
         let taken = config.extra.extract_if(.., |name, _| name.starts_with("discovery"));
         let given = GivenSettings(taken.filter(|(_, value)| !value.is_empty()).collect());
+
         let mut sources = vec![V2_URL, DOMAIN, ENDPOINTS];
-        sources.retain(|it| given.get(it).is_some());
-        sources.extend((!config.initial_cluster.is_empty()).then_some("initial-cluster"));
+        sources.retain(|name| given.get(name).is_some());
+        if !config.initial_cluster.is_empty() {
+            sources.push("initial-cluster");
+        }
         if let [first, second, ..] = sources[..] {
             let what = format!("it cannot be combined with {second}; leave one of them out");
             return Err(fault(first, what));
         }
+
         let source = if let Some((endpoints, token)) = given.pair(ENDPOINTS, TOKEN)? {
             config.initial_cluster_token.clone_from(&token);
             DiscoveryMethod::V3(Box::new(given.v3_settings(&endpoints, token)?))
@@ -119,11 +123,12 @@ impl GivenSettings {
     }
 
     fn record_names(&self, domain: &str) -> Result<Vec<(&'static str, Name)>, SettingFault> {
-        let suffix = self.get("discovery-srv-name").map(|it| format!("-{it}")).unwrap_or_default();
+        let suffix =
+            self.get("discovery-srv-name").map(|name| format!("-{name}")).unwrap_or_default();
         let record_name = |(scheme, service)| {
             let name = format!("_{service}{suffix}._tcp.{domain}");
             let what = format!("{name} is no DNS name; write a domain in ASCII, as example.com");
-            Name::from_ascii(&name).map(|it| (scheme, it)).map_err(|_| fault(DOMAIN, what))
+            Name::from_ascii(&name).map(|parsed| (scheme, parsed)).map_err(|_| fault(DOMAIN, what))
         };
         [("https", "etcd-server-ssl"), ("http", "etcd-server")]
             .into_iter()
@@ -137,8 +142,10 @@ impl GivenSettings {
                         members in initial-cluster";
             return Err(fault("discovery-proxy", what));
         }
-        let is_valid =
-            |it: &Uri| split_url(it).is_some() && it.path().len() > 1 && !url.contains(['@', '?']);
+
+        let is_valid = |uri: &Uri| {
+            split_url(uri).is_some() && uri.path().len() > 1 && !url.contains(['@', '?'])
+        };
         let what = "write an http:// or https:// URL that ends with the token, without a user";
         url.parse().ok().filter(is_valid).ok_or_else(|| fault(V2_URL, what))
     }
@@ -151,8 +158,9 @@ impl GivenSettings {
             || key_pair.is_some()
             || skips_verification
             || self.get("discovery-insecure-transport") == Some("false");
+
         let endpoints: Result<_, _> =
-            endpoints.split(',').map(|it| endpoint_url(it.trim(), wants_tls)).collect();
+            endpoints.split(',').map(|endpoint| endpoint_url(endpoint.trim(), wants_tls)).collect();
         Ok(V3Settings {
             endpoints: endpoints.map_err(|what| fault(ENDPOINTS, what))?,
             token,
@@ -166,13 +174,14 @@ impl GivenSettings {
     }
 
     fn timeout(&self, name: &str, default: &str) -> Result<Duration, SettingFault> {
-        let value = self.get(name).filter(|it| *it != "0s").unwrap_or(default);
-        let nanos = parse_duration_nanos(value).and_then(|it| u64::try_from(it).ok());
+        let value = self.get(name).filter(|value| *value != "0s").unwrap_or(default);
+        let nanos = parse_duration_nanos(value).and_then(|nanos| u64::try_from(nanos).ok());
         nanos.map(Duration::from_nanos).ok_or_else(|| fault(name, "write a positive duration"))
     }
 
     fn login(&self) -> Result<Option<Login>, SettingFault> {
-        let pair = match (self.get(USER).and_then(|it| it.split_once(':')), self.get(PASSWORD)) {
+        let pair = match (self.get(USER).and_then(|user| user.split_once(':')), self.get(PASSWORD))
+        {
             (Some((name, password)), None) => Some((name.to_owned(), password.to_owned())),
             _ => self.pair(USER, PASSWORD)?,
         };
@@ -185,6 +194,7 @@ fn endpoint_url(endpoint: &str, wants_tls: bool) -> Result<String, String> {
     if endpoint.contains('@') {
         return Err(format!("an endpoint names a user; use {USER} and {PASSWORD}"));
     }
+
     let scheme = match (endpoint.contains("://"), wants_tls) {
         (true, _) => "",
         (false, true) => "https://",

@@ -121,12 +121,13 @@ pub async fn wait_for_agreement(
 ) -> Result<(), StartRefusal> {
     let first = if has_promised { FoundingPhase::Agreed } else { FoundingPhase::Empty };
     let phase = Arc::new(Mutex::new(first));
+
     // The server stops when this is dropped, because the engine needs the port as soon as this
     // function returns.
     let mut server = JoinSet::new();
     let urls = listen_urls::one_per_port(&plan.listen_urls);
-    for (socket, url) in sockets::listen(listen_urls::bind_sockets(&urls)?)?.into_iter().zip(&urls)
-    {
+    let listening = sockets::listen(listen_urls::bind_sockets(&urls)?)?;
+    for (socket, url) in listening.into_iter().zip(&urls) {
         let listener = Listener { socket, tls: tls_of_port(url, &plan.tls)? };
         server.spawn(serve_founding_answers(listener, plan.clone(), Arc::clone(&phase)));
     }
@@ -135,7 +136,7 @@ pub async fn wait_for_agreement(
     let mut has_agreed = has_promised;
     let mut rounds_since_agreed = 0;
     let mut is_founded = false;
-    let mut promise = Some(promise).filter(|_| !has_promised);
+    let mut promise = if has_promised { None } else { Some(promise) };
     let mut reminder = WaitReminder::new();
     loop {
         let mut unanswered = Vec::new();
@@ -161,6 +162,7 @@ pub async fn wait_for_agreement(
                 }
             }
         }
+
         if is_founded {
             break;
         }
@@ -170,6 +172,7 @@ pub async fn wait_for_agreement(
             }
             has_agreed = true;
             *phase.lock().unwrap_or_else(PoisonError::into_inner) = FoundingPhase::Agreed;
+
             // This node answers for two more rounds, so that the others learn that it has agreed.
             // Otherwise they would wait until its engine runs, which takes long on a slow disk.
             rounds_since_agreed += 1;
@@ -178,6 +181,7 @@ pub async fn wait_for_agreement(
                 break;
             }
         }
+
         if !unanswered.is_empty() {
             let unanswered = unanswered.join(", ");
             notify::report_start_progress(&format!(
@@ -192,6 +196,7 @@ pub async fn wait_for_agreement(
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
+
     server.shutdown().await;
     Ok(())
 }
@@ -224,6 +229,7 @@ async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefus
     if answer.body.starts_with(PLAIN_TEXT_REFUSAL.as_bytes()) {
         return Ok(PeerReply::NoAnswer(format!("{url} ({PLAIN_TEXT_REFUSAL})")));
     }
+
     if let Ok(answer) = serde_json::from_slice::<FoundingAnswer>(&answer.body) {
         if answer.founding == plan.founding {
             return compare_versions(plan, &answer, url);
@@ -236,6 +242,7 @@ async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefus
             ),
         });
     }
+
     match client.cluster_id(url, ANSWER_TIMEOUT).await {
         Ok(cluster) if cluster == plan.cluster => Ok(PeerReply::RunningEngine(url.to_owned())),
         Ok(cluster) => Err(StartRefusal {
@@ -290,10 +297,11 @@ fn short_cause(error: &ClientError) -> String {
 
 /// The refusal to start if the cluster already exists and this node did not agree to its creation.
 async fn refuse_existing_cluster(plan: &FoundingPlan, url: &str) -> StartRefusal {
-    let ran = PeerClient::new(plan.tls.clone())
-        .members(url, ANSWER_TIMEOUT)
-        .await
-        .is_ok_and(|list| list.members.iter().any(|m| m.id == plan.member && m.has_client_urls()));
+    let ran =
+        PeerClient::new(plan.tls.clone()).members(url, ANSWER_TIMEOUT).await.is_ok_and(|list| {
+            list.members.iter().any(|member| member.id == plan.member && member.has_client_urls())
+        });
+
     let (kind, what) = if ran {
         (ExitKind::DataLost, format!("member {} ran in it, and its data is not here", plan.member))
     } else {
@@ -310,7 +318,7 @@ async fn refuse_existing_cluster(plan: &FoundingPlan, url: &str) -> StartRefusal
 
 fn tls_of_port(url: &str, tls: &Tls) -> Result<Option<Tls>, StartRefusal> {
     let tls = listen_urls::tls_for(url, tls);
-    if tls.as_ref().is_some_and(|it| !it.can_accept()) {
+    if tls.as_ref().is_some_and(|tls| !tls.can_accept()) {
         let what = "needs a usable peer-cert-file and peer-key-file, or peer-auto-tls";
         let detail = format!("TLS on {url} {what}");
         return Err(StartRefusal { kind: ExitKind::BadConfig, detail });

@@ -87,6 +87,7 @@ fn decide_with_data(
     {
         return decide_with_unusable_data(ExitKind::StaleData, own, context, live);
     }
+
     // After a full outage no quorum can answer before the nodes run, so this node starts from its
     // data (safety 3).
     let Some(list) = live else { return Decision::StartFromData { member: own.member } };
@@ -168,9 +169,11 @@ fn decide_founding(context: &StartContext, live: Option<&MemberList>) -> Decisio
             ),
         );
     };
+
     if let Some(list) = live {
         let (cluster, member) = founding_ids;
-        let is_expected_founder = |it: &Member| it.id == member && !it.has_client_urls();
+        let is_expected_founder =
+            |listed: &Member| listed.id == member && !listed.has_client_urls();
         // The other members of the new cluster have already started and wait for this one.
         if context.has_promised
             && list.cluster == cluster
@@ -180,6 +183,7 @@ fn decide_founding(context: &StartContext, live: Option<&MemberList>) -> Decisio
         }
         return refuse_second_founding(founding_ids, list);
     }
+
     let was_stamped =
         context.stamp.is_some() && context.is_stamp_of_founding && !context.has_promised;
     if context.previous_member.is_some() || was_stamped {
@@ -218,7 +222,7 @@ fn refuse_second_founding((cluster, member): (ClusterId, MemberId), list: &Membe
             ),
         );
     }
-    if list.members.iter().any(|m| m.id == member && m.has_client_urls()) {
+    if list.members.iter().any(|listed| listed.id == member && listed.has_client_urls()) {
         return refuse(
             ExitKind::DataLost,
             format!(
@@ -228,6 +232,7 @@ fn refuse_second_founding((cluster, member): (ClusterId, MemberId), list: &Membe
             ),
         );
     }
+
     refuse(
         ExitKind::AlreadyBootstrapped,
         format!(
@@ -261,8 +266,10 @@ fn decide_joining(
             format!("the list has member {} at this address, not {expected}", entry.id),
         );
     }
+
     let has_run_here = context.previous_member == Some(entry.id)
-        || !context.has_promised && context.stamp.as_ref().is_some_and(|s| s.member == entry.id);
+        || !context.has_promised
+            && context.stamp.as_ref().is_some_and(|stamp| stamp.member == entry.id);
     if entry.is_started() || (entry.role == Role::Voter && has_run_here) {
         return refuse(
             ExitKind::DataLost,
@@ -279,14 +286,14 @@ fn decide_joining(
 /// This node's entry in the member list: the member that the request expects, or else the one that
 /// has a peer URL of this node.
 pub fn own_entry<'a>(context: &StartContext, list: &'a MemberList) -> Option<&'a Member> {
-    let by_id = context.expected_member.and_then(|id| list.members.iter().find(|m| m.id == id));
-    by_id.or_else(|| {
-        list.members.iter().find(|m| m.peer_urls.iter().any(|u| context.peer_urls.contains(u)))
-    })
+    let by_id =
+        context.expected_member.and_then(|id| list.members.iter().find(|member| member.id == id));
+    let is_own_url = |url: &String| context.peer_urls.contains(url);
+    by_id.or_else(|| list.members.iter().find(|member| member.peer_urls.iter().any(is_own_url)))
 }
 
 fn lists_member(list: &MemberList, id: MemberId) -> bool {
-    list.members.iter().any(|m| m.id == id)
+    list.members.iter().any(|member| member.id == id)
 }
 
 #[cfg(test)]
@@ -382,16 +389,19 @@ mod tests {
         let disk = Disk::Holds(owner(1));
         let mut context = context_for(InitialState::Existing);
         assert_eq!(kind(decide_start(&disk, &context, Some(&live))), ExitKind::Removed);
+
         context.replaced_member = Some(MemberId(1));
         context.expected_member = Some(MemberId(2));
         let joining = Decision::JoinCluster { member: MemberId(2), set_aside: Some(MemberId(1)) };
         assert_eq!(decide_start(&disk, &context, Some(&live)), joining);
+
         // Without an answer from a quorum the node starts from the data instead of setting it
         // aside.
         assert_eq!(
             decide_start(&disk, &context, None),
             Decision::StartFromData { member: MemberId(1) }
         );
+
         // The data of a listed member is started from, even if the request names it as replaced.
         let alive = list(Some(member(1, "n", URL, Role::Voter)));
         assert_eq!(
@@ -436,14 +446,17 @@ mod tests {
         assert_eq!(decide_start(&Disk::Empty, &context, None), Decision::StartNewCluster);
         context.stamp = Some(owner(1));
         assert_eq!(kind(decide_start(&Disk::Empty, &context, None)), ExitKind::DataLost);
+
         // The node was killed after it had written its stamp, and before its engine ran.
         context.has_promised = true;
         assert_eq!(decide_start(&Disk::Empty, &context, None), Decision::StartNewCluster);
         context.has_promised = false;
+
         // A stamp from an earlier attempt to create the cluster, which was abandoned, does not
         // count.
         context.is_stamp_of_founding = false;
         assert_eq!(decide_start(&Disk::Empty, &context, None), Decision::StartNewCluster);
+
         // The stamp is lost if the disk is, but the request still names the previous member.
         context.previous_member = Some(MemberId(1));
         assert_eq!(kind(decide_start(&Disk::Empty, &context, None)), ExitKind::DataLost);
@@ -451,6 +464,7 @@ mod tests {
             decide_start(&Disk::Holds(owner(1)), &context, None),
             Decision::StartFromData { member: MemberId(1) }
         );
+
         let lost = list(Some(member(1, "n", URL, Role::Voter)));
         assert_eq!(kind(decide_start(&Disk::Empty, &context, Some(&lost))), ExitKind::DataLost);
         assert_eq!(
@@ -472,6 +486,7 @@ mod tests {
             kind(decide_start(&Disk::Empty, &context, Some(&list(None)))),
             ExitKind::MemberCountUnequal
         );
+
         let fresh = list(Some(member(2, "", URL, Role::Learner)));
         let joining = Decision::JoinCluster { member: MemberId(2), set_aside: None };
         assert_eq!(decide_start(&Disk::Empty, &context, Some(&fresh)), joining);
@@ -480,6 +495,7 @@ mod tests {
         context.expected_member = Some(MemberId(2));
         let ran = list(Some(member(2, "n", URL, Role::Learner)));
         assert_eq!(kind(decide_start(&Disk::Empty, &context, Some(&ran))), ExitKind::DataLost);
+
         // The stamp shows that this voter has run here. It may have voted before its data was lost.
         context.stamp = Some(owner(2));
         let voter = list(Some(member(2, "", URL, Role::Voter)));

@@ -26,10 +26,13 @@ pub(super) async fn check_engine(
     live: Option<&MemberList>,
     tls: &NodeTls,
 ) -> Result<(), StartRefusal> {
-    let (engine, client) = (EngineKind::of(etcd), tls.peer_client());
-    let listed = live.iter().flat_map(|it| &it.members).flat_map(|it| it.peer_urls.clone());
+    let engine = EngineKind::of(etcd);
+    let client = tls.peer_client();
+    let listed =
+        live.iter().flat_map(|list| &list.members).flat_map(|member| member.peer_urls.clone());
     let peers: Vec<_> = listed.chain(other_peer_urls(config)).collect();
     let others = Peers { urls: &peers, peer_client: &client, client: &tls.client(PEER_TIMEOUT) };
+
     match (decision, live) {
         (Decision::StartFromData { member }, _) => {
             check_data_usable(home, engine, *member).await?;
@@ -40,9 +43,10 @@ pub(super) async fn check_engine(
         (Decision::JoinCluster { .. }, Some(live)) => {
             check_cluster_engine(engine, live, tls).await?;
             let Some(version) = etcd else { return Ok(()) };
-            if !(admission::wait_for_cluster_version(&peers, &client).await
-                && admission::check_join(version, live.cluster, &peers, &client).await?)
-            {
+
+            let is_version_known = admission::wait_for_cluster_version(&peers, &client).await
+                && admission::check_join(version, live.cluster, &peers, &client).await?;
+            if !is_version_known {
                 return Err(refusal(ExitKind::NoPeers, "no member tells the cluster's version"));
             }
             others.check(version, live.cluster, None).await?;
@@ -79,11 +83,12 @@ async fn check_data_usable(
 fn check_not_reset(home: &NodeHome) -> Result<(), StartRefusal> {
     let data = home.data_dir();
     let missing: Vec<_> =
-        find_missing_guards(&data).iter().map(|it| it.display().to_string()).collect();
+        find_missing_guards(&data).iter().map(|guard| guard.display().to_string()).collect();
     // The data of both engines gets a message of its own.
     if missing.is_empty() || wal::has_segments(&data.join("member")).unwrap_or(true) {
         return Ok(());
     }
+
     let what = format!(
         "member/wal or member/snap was emptied, but the data is still in {0}/member/quorate. To start \
          without it, move all of {0}/member away, and replace the member if it has peers. To go on with it, \
@@ -97,8 +102,8 @@ fn check_not_reset(home: &NodeHome) -> Result<(), StartRefusal> {
 /// The engine that wrote the data; `None` if there is no log.
 fn engine_of_data(home: &NodeHome) -> Result<Option<EngineKind>, StartRefusal> {
     let ids = data::read_ids(&home.data_dir())
-        .map_err(|e| refusal(ExitKind::Unknown, format!("the log cannot be read: {e}")))?;
-    Ok(ids.map(|it| it.engine))
+        .map_err(|error| refusal(ExitKind::Unknown, format!("the log cannot be read: {error}")))?;
+    Ok(ids.map(|ids| ids.engine))
 }
 
 /// The refusal to start on data that was written by `engine`, which is not the engine of this node.
@@ -119,7 +124,8 @@ pub(super) fn wrong_engine_refusal(home: &NodeHome, engine: EngineKind) -> Start
 /// The refusal to start beside the files of an etcd to which clients may have written. Only a person
 /// can tell whether those writes are needed.
 pub(super) async fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
-    let (data, dir) = (home.data_dir(), home.data_dir());
+    let data = home.data_dir();
+    let dir = data.clone();
     let theirs = tokio::task::spawn_blocking(move || data::read_etcd_revision(&dir)).await;
     let theirs = match theirs {
         Ok(Ok(revision)) => format!("revision {revision}, or a few more in its log"),
@@ -129,7 +135,9 @@ pub(super) async fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
         Ok(revision) => format!("revision {revision}"),
         Err(error) => format!("data that cannot be read ({error})"),
     };
-    let (layout, data) = (Layout::of(&data), data.display());
+
+    let layout = Layout::of(&data);
+    let data = data.display();
     let choice = match layout {
         Layout::Top => format!(
             "move {data}/member out of that directory. To go on with etcd's, move {data}/log and \
@@ -157,12 +165,13 @@ async fn check_cluster_engine(
     tls: &NodeTls,
 ) -> Result<(), StartRefusal> {
     let client = tls.peer_client();
-    let urls = live.members.iter().flat_map(|it| &it.peer_urls);
+    let urls = live.members.iter().flat_map(|member| &member.peer_urls);
     let answers = join_all(urls.map(|url| client.runs_upstream_etcd(url, PEER_TIMEOUT))).await;
     let wrong = engine == EngineKind::Embedded;
     if !answers.into_iter().flatten().any(|is_upstream| is_upstream == wrong) {
         return Ok(());
     }
+
     let how = match engine {
         EngineKind::Embedded => {
             "the cluster runs an upstream etcd, which the embedded engine cannot join; run one \
@@ -183,10 +192,13 @@ async fn check_log_intact(home: &NodeHome, member: MemberId) -> Result<(), Start
     let data = home.data_dir();
     // A long log takes a while. Reading it on another thread keeps the state page answering.
     let checked = tokio::task::spawn_blocking(move || wal::check_records(&data)).await;
-    let unknown = |e: String| refusal(ExitKind::Unknown, format!("the log cannot be read: {e}"));
-    let report =
-        checked.map_err(|e| unknown(e.to_string()))?.map_err(|e| unknown(e.to_string()))?;
-    match report.and_then(|r| r.damage) {
+
+    let unknown =
+        |cause: String| refusal(ExitKind::Unknown, format!("the log cannot be read: {cause}"));
+    let checked = checked.map_err(|error| unknown(error.to_string()))?;
+    let report = checked.map_err(|error| unknown(error.to_string()))?;
+
+    match report.and_then(|report| report.damage) {
         None => Ok(()),
         Some(defect) => Err(refusal(
             ExitKind::DataDamaged,

@@ -91,12 +91,13 @@ impl<'a> LoneFounder<'a> {
     ) -> Result<Option<LoneFounder<'a>>, StartRefusal> {
         let config = &prepared.config;
         let is_alone = config.initial_cluster_state == InitialState::New
-            && Founders::of(config).is_some_and(|it| it.members.len() == 1);
+            && Founders::of(config).is_some_and(|founders| founders.members.len() == 1);
         // A reconciler knows whether its cluster exists already.
         if prepared.is_first_start && is_alone && !request.is_managed(home) {
             let stage = if is_only_local(config) { Stage::Serving } else { Stage::Listening };
             Record { cluster, incarnation, stage }.write(home)?;
         }
+
         let Some(record) = Record::read(home)? else { return Ok(None) };
         if (record.cluster, record.incarnation) != (cluster, incarnation)
             || request.trusted_member == Some(member)
@@ -104,8 +105,9 @@ impl<'a> LoneFounder<'a> {
             Record::remove(home)?;
             return Ok(None);
         }
+
         let settings = peers.settings();
-        let verifies_peers = config.listen_peer_urls.iter().all(|it| is_https(it))
+        let verifies_peers = config.listen_peer_urls.iter().all(|url| is_https(url))
             && !settings.ca_files.is_empty()
             && !settings.admits_anonymous;
         let founder = LoneFounder { home, config, member, record, verifies_peers };
@@ -129,6 +131,7 @@ impl<'a> LoneFounder<'a> {
         {
             return refusal;
         }
+
         admit_clients(&mut may_serve);
         std::future::pending().await
     }
@@ -148,16 +151,18 @@ impl<'a> LoneFounder<'a> {
             // A caller of 0.4 does not say what it has seen, so it counts only while no write is at stake.
             to == self.member || self.verifies_peers && (has_seen_data || !has_served)
         };
+
         if self.record.stage == Stage::Restored {
             let leads = |caller: &Option<UnknownCaller>| {
                 caller.is_some_and(|caller| caller.is_leader && is_former_peer(&caller, false))
             };
             let called = timeout(RESTORED_LISTEN_TIME, callers.wait_for(leads)).await;
-            return match called.ok().and_then(|it| *it.ok()?) {
+            return match called.ok().and_then(|caller| *caller.ok()?) {
                 Some(leader) => Err(self.running_cluster_refusal(leader.id)),
                 None => Ok(Record::remove(self.home)?),
             };
         }
+
         let mut is_listening = self.record.stage == Stage::Listening;
         if is_listening {
             // Whether or not somebody has called, the check below decides.
@@ -168,10 +173,14 @@ impl<'a> LoneFounder<'a> {
             )
             .await;
         }
+
         loop {
-            if node.read(|it| it.members().any(|it| it.voter && it.id != self.member)) {
+            if node.read(|state| {
+                state.members().any(|member| member.voter && member.id != self.member)
+            }) {
                 return Ok(Record::remove(self.home)?);
             }
+
             let caller = *callers.borrow_and_update();
             let former_peer = caller.filter(|caller| is_former_peer(caller, !is_listening));
             if let Some(UnknownCaller { id, to, .. }) = former_peer {
@@ -183,6 +192,7 @@ impl<'a> LoneFounder<'a> {
                 }
                 return Err(self.refusal(id, to));
             }
+
             if std::mem::take(&mut is_listening) {
                 self.record(Stage::Serving)?;
             }
@@ -211,7 +221,8 @@ impl<'a> LoneFounder<'a> {
 
     fn refusal(&self, caller: MemberId, known: MemberId) -> StartRefusal {
         let LoneFounder { member, config, .. } = self;
-        let (name, urls) = (&config.name, config.initial_advertise_peer_urls.join(","));
+        let name = &config.name;
+        let urls = config.initial_advertise_peer_urls.join(",");
         let data = self.home.data_dir();
         let detail = format!(
             "member {caller} knows this one as {known} from a cluster that has other data, so {data} was \
@@ -242,22 +253,28 @@ pub(crate) fn record_restore(
 /// Whether a list that lacks this member may be that of a founder which has not yielded yet. Such a list is no
 /// proof of a removal. The member's engine then calls the founder, which either yields or knows of the removal.
 pub(crate) fn may_be_of_emptied_founder(list: &MemberList, own: MemberId) -> bool {
-    let voters: Vec<_> =
-        list.members.iter().filter(|it| it.role == Role::Voter).map(|it| it.id).collect();
+    let voters: Vec<_> = list
+        .members
+        .iter()
+        .filter(|member| member.role == Role::Voter)
+        .map(|member| member.id)
+        .collect();
     voters.len() == 1
         && founding_cluster_id(voters) == list.cluster
-        && list.members.iter().all(|it| it.id != own)
+        && list.members.iter().all(|member| member.id != own)
 }
 
 fn admit_clients(may_serve: &mut Option<oneshot::Sender<()>>) {
     // Nobody waits if the client port has ended.
-    let _ = may_serve.take().map(|it| it.send(()));
+    if let Some(sender) = may_serve.take() {
+        let _ = sender.send(());
+    }
 }
 
 /// Whether the member has the peer address of a trial on one machine, which is not worth a slower start.
 fn is_only_local(config: &NodeConfig) -> bool {
     let is_local = |url: &String| {
-        ["//localhost:", "//127.0.0.1:", "//[::1]:"].iter().any(|it| url.contains(it))
+        ["//localhost:", "//127.0.0.1:", "//[::1]:"].iter().any(|host| url.contains(host))
     };
     config.initial_advertise_peer_urls.iter().all(is_local)
 }

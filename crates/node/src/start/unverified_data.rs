@@ -59,12 +59,13 @@ pub(crate) fn decide_with_unverified_data(
     let member = owner.member;
     let listed = match live {
         Some(list) if list.cluster != owner.cluster => return refuse_other_cluster(owner, list),
-        Some(list) => match list.members.iter().find(|it| it.id == member) {
+        Some(list) => match list.members.iter().find(|listed| listed.id == member) {
             Some(listed) => Some(listed),
             None => return refuse_removed_member(owner),
         },
         None => None,
     };
+
     if let Some(url) = &origin.answering_url {
         return refuse_stale(format!(
             "the data is of member {member}, which answers at {url} already: this is a copy of its \
@@ -72,6 +73,7 @@ pub(crate) fn decide_with_unverified_data(
              a member, start with an empty data dir after `etcdctl member add`"
         ));
     }
+
     match listed {
         Some(_) if origin.is_at_own_address => Decision::StartFromData { member },
         Some(listed) => refuse_stale(format!(
@@ -164,6 +166,7 @@ mod tests {
             assert_eq!(kind(&origin, Some(&list(0xd, 1, HERE))), ExitKind::ClusterIdMismatch);
             assert_eq!(kind(&origin, Some(&list(0xc, 2, HERE))), ExitKind::Removed);
             assert_eq!(outcome(&origin, Some(&list(0xc, 1, HERE))), Ok(()));
+
             // The member was moved here, or this is a copy of its data. If it was moved, the user
             // has to tell the cluster first.
             let origin = DataOrigin { is_at_own_address: false, ..origin };
