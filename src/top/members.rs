@@ -120,8 +120,9 @@ impl Members {
 
     /// Takes note of a member's answer to a call of `Status`.
     pub(super) fn record(&mut self, position: usize, answer: Result<Status, &ClientError>) {
-        let status =
-            answer.map_err(with_root_cause).and_then(|it| self.check_identity(position, it));
+        let status = answer
+            .map_err(with_root_cause)
+            .and_then(|response| self.check_identity(position, response));
         self.all[position].status = status;
     }
 

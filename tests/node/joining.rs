@@ -88,7 +88,8 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     let (code, said) = quorate(&["aside", "restore", &dir]);
     assert_eq!(code, 0, "{said}");
     assert_eq!(c.home.read_stamp().unwrap().unwrap().member, old);
-    let now: Vec<_> = aside::list(&c.home).unwrap().iter().map(|it| it.member).collect();
+    let now: Vec<_> =
+        aside::list(&c.home).unwrap().iter().map(|set_aside| set_aside.member).collect();
     assert_eq!(now, [new]);
     assert!(aside::list(&c.home).unwrap()[0].at.0 > next_year);
     c.refuses(start()).is(ExitKind::Removed);
@@ -195,7 +196,9 @@ fn without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goe
         let file = fs::OpenOptions::new().write(true).open(&filler).unwrap();
         file.set_len(file.metadata().unwrap().len() - (60 << 20)).unwrap();
     };
-    let asides = || aside::list(&c.home).unwrap().iter().map(|it| it.member).collect::<Vec<_>>();
+    let asides = || {
+        aside::list(&c.home).unwrap().iter().map(|set_aside| set_aside.member).collect::<Vec<_>>()
+    };
 
     let first = Cluster::founder(c);
     let (second, start) = replacement(first);

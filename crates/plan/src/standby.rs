@@ -46,7 +46,7 @@ pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option
     if let Some(blocked) = blocked_by_removed_standby(wanted, observed) {
         return Some(blocked);
     }
-    let status = observed.move_status().filter(|it| it.is_standby())?;
+    let status = observed.move_status().filter(|status| status.is_standby())?;
     let (standby, record) = (&wanted.standby, observed.rollout.record.standby.as_ref());
     if record.is_some_and(|it| it.holds_relay(standby.given.as_ref())) {
         return Some(Step::Blocked { why: Obstacle::RelayInUse });
@@ -70,7 +70,8 @@ pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option
 
 /// Blocked if a restart would open a standby that has copied nothing, neither keys nor users.
 pub(crate) fn blocked_by_removed_standby(wanted: &Wanted, observed: &Observed) -> Option<Step> {
-    let is_empty = observed.move_status().is_some_and(|it| it.is_standby() && it.source.is_none());
+    let is_empty =
+        observed.move_status().is_some_and(|status| status.is_standby() && status.source.is_none());
     (is_empty && wanted.standby.given.is_none())
         .then_some(Step::Blocked { why: Obstacle::StandbyRemoved })
 }

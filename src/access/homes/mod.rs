@@ -45,7 +45,7 @@ pub(crate) fn find_home_of_spec(
     } else if loaded.spec.spec.external.is_some() {
         let name = &loaded.spec.metadata.name;
         let found = known.iter().find(|it| it.name == *name && is_care_home(&it.home));
-        found.map_or_else(|| care_home(name), |it| it.home.clone())
+        found.map_or_else(|| care_home(name), |cluster| cluster.home.clone())
     } else {
         let default_home = default_home(&loaded.spec.metadata.name)?;
         // If no cluster was ever founded in the default home, the cluster may still have a home

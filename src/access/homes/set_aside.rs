@@ -56,7 +56,8 @@ pub(crate) fn check_quorum_after_restore(
     );
     // The other nodes whose data was replaced by an earlier restore can get their votes back.
     for (other, home, member) in restored {
-        let previous_data = aside::list(&home)?.into_iter().rev().find(|it| it.member == member);
+        let previous_data =
+            aside::list(&home)?.into_iter().rev().find(|set_aside| set_aside.member == member);
         if let Some(previous_data) = previous_data {
             let command = next_command::command_for_home(
                 cluster.dir(),

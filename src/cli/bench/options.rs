@@ -144,7 +144,7 @@ pub(super) struct KeyOptions {
     pub(super) prefix: String,
     /// The length of a key, which consists of the prefix and a number with leading zeros
     #[arg(long, value_name = "SIZE", default_value = "24")]
-    #[arg(value_parser = |it: &str| parse_size_between(it, 1, MAX_KEY_BYTES))]
+    #[arg(value_parser = |text: &str| parse_size_between(text, 1, MAX_KEY_BYTES))]
     pub(super) key_size: usize,
     /// The seed for the random choice of keys and values; a load with the same seed uses the same
     /// keys and values in the same order
@@ -157,7 +157,7 @@ pub(super) struct KeyOptions {
 pub(super) struct ValueOptions {
     /// The size of a value, such as 256 or 4KiB
     #[arg(long, value_name = "SIZE", default_value = "256")]
-    #[arg(value_parser = |it: &str| parse_size_between(it, 0, MAX_VALUE_BYTES))]
+    #[arg(value_parser = |text: &str| parse_size_between(text, 0, MAX_VALUE_BYTES))]
     pub(super) value_size: usize,
 }
 

@@ -60,7 +60,7 @@ fn summary(report: &Report) -> [String; 2] {
     let mut store: Vec<_> = in_use.iter().map(|it| format!("{it} in use")).collect();
     // Only etcd's quota counts the unused space of its file.
     store.extend(
-        file.filter(|_| report.source != SizeSource::Member).map(|it| format!("file of {it}")),
+        file.filter(|_| report.source != SizeSource::Member).map(|size| format!("file of {size}")),
     );
     store.extend(report.quota_bytes.map(|it| format!("quota of {}", human_bytes(it))));
     store.extend(report.alarms.iter().map(|it| format!("alarm {it}")));

@@ -102,7 +102,7 @@ impl ClusterSpec {
     pub(super) fn check_platform(&self, target: SpecTarget) -> CheckResult {
         self.tls_issuer().check_platform(target == SpecTarget::Kubernetes)?;
         self.check_auth_platform(target)?;
-        self.standby.as_ref().map_or(Ok(()), |it| it.check_platform(target))?;
+        self.standby.as_ref().map_or(Ok(()), |standby| standby.check_platform(target))?;
         self.check_store_platform(target)
     }
 }

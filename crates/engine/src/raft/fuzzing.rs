@@ -215,8 +215,8 @@ impl SnapshotState {
     pub fn to_messages(&self, records_per_chunk: usize) -> Option<SnapshotMessages> {
         let mut records = Vec::new();
         let all = self.state.kv.scan(0).ok()?;
-        all.for_each_from(Revision::default(), &mut |it| {
-            records.push(it.to_record());
+        all.for_each_from(Revision::default(), &mut |record| {
+            records.push(record.to_record());
             std::ops::ControlFlow::Continue(())
         })
         .ok()?;

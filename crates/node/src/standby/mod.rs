@@ -91,7 +91,7 @@ impl Standby {
     ) -> Arc<Standby> {
         let standby = Standby {
             node,
-            source: options.map(|it| Arc::new(SourceCluster::new(it))),
+            source: options.map(|options| Arc::new(SourceCluster::new(options))),
             home,
             is_ready: AtomicBool::new(false),
             treatment: watch::Sender::new(Treatment::Hold),
