@@ -3,7 +3,7 @@
 //! ```text
 //! Endpoints ──> roster ── statuses, member list ──┐
 //!               samples ── metrics, certificates ─┼──> Observer ──> Report      status, ui
-//!               agents ── free space, backups ────┘         └─────> take_turn   the agent
+//!               agents ── free space, backups ────┘         └─> take_care_turn  the agent
 //! ```
 //!
 //! Nothing here starts or stops a member. What an agent may do is a `CareStep`.
