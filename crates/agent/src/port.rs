@@ -137,7 +137,7 @@ async fn serve<P: Pages>(listener: Listener, pages: P, metrics: Arc<Metrics>) ->
         let (head, _) = request.into_parts();
 
         async move {
-            if head.method == Method::GET {
+            if [Method::GET, Method::HEAD].contains(&head.method) {
                 if head.uri.path() == METRICS_PATH {
                     return metrics_response(&metrics);
                 }

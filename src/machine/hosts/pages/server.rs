@@ -128,7 +128,10 @@ impl Pages for HostPages {
 
     async fn read(&self, uri: &Uri) -> Option<String> {
         let json = match uri.path() {
-            PAGE_PATH => serde_json::to_string(&self.source.lock().answer_request(uri.query())?),
+            PAGE_PATH => {
+                let page = self.source.lock().answer_request(uri.query())?;
+                serde_json::to_string(&page)
+            }
             LOGS_PATH => {
                 let homes = self.source.lock().nodes.homes();
                 serde_json::to_string(&read_own_logs(homes).await)
