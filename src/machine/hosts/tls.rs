@@ -79,7 +79,7 @@ impl HostAgent {
                     ca_in_use: next.ca_in_use.clone(),
                     unusable: None,
                     are_adopted: self.uses_adopted_certificates(),
-                    checked_spec: self.spec_number(),
+                    checked_spec: Some(self.spec_number()),
                 },
                 Err(_) => HostCertificates {
                     unusable: self

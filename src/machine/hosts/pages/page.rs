@@ -153,8 +153,8 @@ pub(crate) struct HostCertificates {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) are_adopted: bool,
     /// The spec that they were checked against. For one turn after a change, it is older than the
-    /// spec on the page.
-    pub(crate) checked_spec: SpecNumber,
+    /// spec on the page. `None` if they could not be renewed.
+    pub(crate) checked_spec: Option<SpecNumber>,
 }
 
 impl HostPage {
@@ -179,10 +179,9 @@ impl HostPage {
 
     /// Whether what the page says of its certificates holds for this spec.
     pub(crate) fn has_checked_certificates(&self, spec: SpecNumber) -> bool {
-        match &self.certificates {
-            Some(certificates) => certificates.checked_spec == spec,
-            None => self.spec.as_ref().is_some_and(|stored| stored.number == spec),
-        }
+        let checked = self.certificates.as_ref().and_then(|certificates| certificates.checked_spec);
+        let in_force = self.spec.as_ref().map(|stored| stored.number);
+        checked.or(in_force) == Some(spec)
     }
 
     /// Whether the page shows that an engine of the cluster has run, so that writes may have been
@@ -386,6 +385,9 @@ mod tests {
             (new, json!({"checkedSpec": new}), true),
             (new, json!({"checkedSpec": old}), false),
             (old, json!({"checkedSpec": old}), false),
+            // This is the page of a host whose certificates cannot be renewed, also under 0.4.
+            (new, json!({"checkedSpec": null}), true),
+            (old, json!({"checkedSpec": null}), false),
             (new, json!(null), true),
             (old, json!(null), false),
         ] {
