@@ -327,6 +327,8 @@ fn an_agent_among_hosts_of_a_too_old_release_restarts_nothing(engine: Engine) {
 
         assert_eq!(lab.three().map(Host::node), nodes);
         assert_eq!(lab.ids(), ids);
-        lab.verify(writer).none_failed();
+        let written = writer.stop();
+        verify_at(&lab.endpoints(), &written);
+        written.none_failed();
     });
 }

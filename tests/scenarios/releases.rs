@@ -4,8 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_testkit::cluster::Cluster;
+use quorate_testkit::known_homes::{HOMES, homes_beside};
 use quorate_testkit::process::{Process, Signal};
-use quorate_testkit::up::{HOMES, Up, homes_beside};
+use quorate_testkit::up::Up;
 use quorate_testkit::wait::{SOON, eventually, throughout};
 
 /// A cluster with one key, whose members run the program that this variable names.
