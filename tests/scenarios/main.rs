@@ -30,6 +30,7 @@ mod refusals;
 mod releases;
 mod remedies;
 mod spec_changes;
+mod stored_data;
 mod tls;
 mod top;
 mod transcript;

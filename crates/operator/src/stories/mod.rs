@@ -5,6 +5,7 @@ mod claims;
 mod hibernation;
 mod other_operator;
 mod spec_in_force;
+mod stored;
 mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
