@@ -19,16 +19,14 @@ use crate::error::{HomeError, io_error};
 use crate::files::{create_dir, sync_dir, write_text};
 use crate::wal;
 
-/// etcd logs this name before it ends. It sorts before the embedded engine's segments, because
-/// version 0.2 watches the last of all `.wal` and `.log` files to notice a deleted log.
+/// etcd logs this name before it ends. Stored data has it, so it stays as it is.
 const GUARD_FILE: &str = "0-not-etcd-data-start-quorate.wal";
 const GUARD_TEXT: &str = "This data directory belongs to Quorate's engine, and etcd cannot read it.\n\
     This file stops etcd, which would otherwise serve an empty store here.\n";
 /// The file in each guard that is a directory, because some tools copy no empty ones.
 const NOTE_FILE: &str = "README";
 const NOTE_TEXT: &str = "This directory keeps etcd, its tools and Quorate before 0.4 away from the data in member/quorate.\n\
-    For a snapshot file of the stopped member, run: quorate snapshot extract DATA-DIR FILE\n\
-    Before going back to Quorate 0.3, run: quorate convert DATA-DIR --layout top\n";
+    For a snapshot file of the stopped member, run: quorate snapshot extract DATA-DIR FILE\n";
 
 /// Gives a layout to a directory that has no data yet, and returns where the engine's files belong.
 /// Data below `member/` gets its guards at once.
