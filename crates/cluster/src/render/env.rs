@@ -52,7 +52,10 @@ where
         let value = value.into();
         if !is_known_setting(&name) {
             found.unknown.push(variable.as_ref().to_owned());
-        } else if !value.is_empty() {
+        } else if value.is_empty() {
+            // In a file, a later line unsets what an earlier one has set.
+            found.settings.remove(&name);
+        } else {
             found.settings.insert(name, value);
         }
     }

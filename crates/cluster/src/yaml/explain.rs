@@ -6,10 +6,11 @@ use core::net::Ipv6Addr;
 use granit_parser::{ErrorKind, ScanError};
 
 use super::events::{MAX_NESTING, offset};
+use super::limits::too_large_error;
 use super::look_alikes::find_likely_cause;
 use super::value::Refusal;
 use super::{PathPart, YamlError, offset_of};
-use crate::text::{MAX_FILE_BYTES, TextPosition};
+use crate::text::TextPosition;
 
 /// All that is known of why `serde_yaml` has made no value of a text.
 pub(super) struct Failure<'a> {
@@ -24,6 +25,15 @@ pub(super) struct Failure<'a> {
 }
 
 impl Failure<'_> {
+    /// Whether the parser itself has failed, and not only because it was given just the beginning of
+    /// the `whole` text.
+    pub(super) fn is_syntax_error_of(&self, whole: &str) -> bool {
+        let is_before_end = self.error.location().is_some_and(|at| at.index() < self.text.len());
+        let is_nested_too_deep = self.error.to_string().contains("recursion limit");
+        let is_in_whole = is_before_end || self.text.len() == whole.len();
+        self.refusal.is_none() && !is_nested_too_deep && is_in_whole
+    }
+
     /// The most specific error that fits.
     pub(super) fn explain(&self) -> YamlError {
         let message = self.error.to_string();
@@ -33,9 +43,7 @@ impl Failure<'_> {
             return self.duplicate_key_error(key);
         }
         if self.refusal == Some(Refusal::TooLarge) || message.contains("repetition limit") {
-            let limit = MAX_FILE_BYTES >> 20;
-            let what = format!("with its aliases written out, this is larger than {limit} MiB");
-            return self.field_error(what, "use fewer aliases (*name)");
+            return YamlError { path: self.path.clone(), ..too_large_error(self.position()) };
         }
         if message.contains("recursion limit") {
             return too_deep_error(self.position());

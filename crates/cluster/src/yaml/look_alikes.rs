@@ -118,8 +118,10 @@ impl Layout {
 
     /// Whether the character that was meant would have a meaning to YAML at this byte.
     fn has_indicator_at(&self, text: &str, offset: usize, character: LookAlike) -> bool {
-        // The scanner skips a byte order mark at the start, which `serde_yaml` does not.
-        if offset > 0 && !contains(&self.unquoted, offset) {
+        // The scanner skips a byte order mark before a document, which `serde_yaml` does not.
+        let is_skipped_mark =
+            character.found == '\u{feff}' && line_around(text, offset).start == offset;
+        if !is_skipped_mark && !contains(&self.unquoted, offset) {
             return false;
         }
 

@@ -8,6 +8,7 @@
 mod anchors;
 mod events;
 mod explain;
+mod limits;
 mod look_alikes;
 mod outline;
 mod path;
@@ -30,6 +31,9 @@ pub use self::path::{PathPart, convert_path, format_path, parse_path};
 pub use self::print::to_yaml_text;
 use self::value::ValueBuilder;
 use crate::text::{MAX_FILE_BYTES, TextPosition};
+
+/// How much `serde_yaml` reads behind an error, to explain it. Nothing has checked that part.
+const MAX_UNCHECKED_BYTES: usize = 2048;
 
 /// Why a text was not accepted as YAML, and where the error is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,54 +66,36 @@ impl YamlError {
 /// The text is not YAML, a mapping has the same key twice, an alias would get the value of another
 /// anchor, or a limit is exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<(usize, Value)>, YamlError> {
-    check_size(text)?;
+    limits::check_limits(text)?;
 
-    // An error of this parser is not final, because `serde_yaml` accepts a little more than YAML allows,
-    // as etcd does. An example is a comment directly after a quote.
-    let scan_error = events::events(text).find_map(Result::err);
-    if let Some(error) = &scan_error
-        && may_nest_too_deep(text, error)
-    {
-        return Err(explain_scan_error(text, error));
+    // `serde_yaml` accepts a little more than YAML allows, such as a comment directly after a quote. Such a
+    // text is refused all the same, because the limits and the positions would end at that place.
+    if let Some(error) = events::events(text).find_map(Result::err) {
+        return Err(explain_invalid_text(text, &error));
     }
-    let documents = build_documents(text, scan_error.as_ref())?;
 
-    // It takes three anchors for an alias to get a wrong value, and none behind an error can be checked.
-    if text.matches('&').count() >= 3 {
-        match &scan_error {
-            Some(error) => return Err(explain_scan_error(text, error)),
-            None => anchors::check_anchors(text)?,
-        }
-    }
+    let documents = build_documents(text, None).map_err(|failure| failure.explain())?;
+    anchors::check_anchors(text)?;
     Ok(documents)
 }
 
-fn check_size(text: &str) -> Result<(), YamlError> {
-    if text.len() > MAX_FILE_BYTES {
-        let what = format!("the text is larger than {} MiB", MAX_FILE_BYTES >> 20);
-        return Err(YamlError::new(None, what, "give the file that was meant"));
+/// Prefers the syntax error of `serde_yaml`, from whose position the usual slips can be told.
+fn explain_invalid_text(text: &str, error: &ScanError) -> YamlError {
+    if *error.kind() == ErrorKind::RecursionLimitExceeded {
+        return explain_scan_error(text, error);
     }
 
-    // `serde_yaml` compares each %TAG line with all earlier ones, which would take too long for a text
-    // with very many.
-    if text.lines().filter(|line| line.starts_with("%TAG")).count() > MAX_NESTING {
-        let what = format!("there are more than {MAX_NESTING} %TAG lines");
-        return Err(YamlError::new(None, what, "delete them; nothing here has a tag"));
+    let end = text.floor_char_boundary(events::offset(error.marker()) + MAX_UNCHECKED_BYTES);
+    match build_documents(&text[..end], Some(error)) {
+        Err(failure) if failure.is_syntax_error_of(text) => failure.explain(),
+        _ => explain_scan_error(text, error),
     }
-    Ok(())
 }
 
-/// Whether the text is nested too deep at the error, or has enough brackets behind it for that.
-fn may_nest_too_deep(text: &str, error: &ScanError) -> bool {
-    let unread = text.get(events::offset(error.marker())..).unwrap_or(text);
-    *error.kind() == ErrorKind::RecursionLimitExceeded
-        || unread.matches(['[', '{']).count() > MAX_NESTING
-}
-
-fn build_documents(
-    text: &str,
-    scan_error: Option<&ScanError>,
-) -> Result<Vec<(usize, Value)>, YamlError> {
+fn build_documents<'a>(
+    text: &'a str,
+    scan_error: Option<&'a ScanError>,
+) -> Result<Vec<(usize, Value)>, Failure<'a>> {
     let bytes_left = Cell::new(MAX_FILE_BYTES);
     let refusal = Cell::new(None);
     let builder = ValueBuilder { bytes_left: &bytes_left, refusal: &refusal };
@@ -122,8 +108,7 @@ fn build_documents(
             Ok(value) => documents.push((number, value)),
             Err(error) => {
                 let path = convert_path(&track.path());
-                let failure = Failure { text, path, error, refusal: refusal.take(), scan_error };
-                return Err(failure.explain());
+                return Err(Failure { text, path, error, refusal: refusal.take(), scan_error });
             }
         }
     }
@@ -168,7 +153,9 @@ mod tests {
         let levels = ["a0: &a0 lol".to_owned()].into_iter().chain(levels).collect::<Vec<_>>();
         let nested_aliases = levels.join("\n");
         let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a, ".repeat(100_000));
-        for text in [nested_aliases, long] {
+        let long_number = long.replace('x', "1").replace("&a ", "&a 1.");
+        let long_tag = long.replace("&a ", "&a !").replace("\nb:", " x\nb:");
+        for text in [nested_aliases, long, long_number, long_tag] {
             assert!(
                 error_text(&text).contains("with its aliases written out"),
                 "{}",
@@ -177,8 +164,8 @@ mod tests {
         }
         assert!(error_text("a: &x [*x]").contains("100 deep"));
         assert!(error_text(&" ".repeat(MAX_FILE_BYTES + 1)).starts_with("the text is larger"));
-        let tags = format!("{}---\na: b\n", "%TAG !a! b\n".repeat(200));
-        assert!(error_text(&tags).starts_with("there are more than 100 %TAG lines"));
+        let tags = format!("# a\r{}---\na: b\n", "%TAG !a! b\r".repeat(200));
+        assert!(error_text(&tags).starts_with("2:1: %TAG lines are not read"));
         let large = "- {name: etcd1, address: 10.0.0.1}\n".repeat(40_000);
         assert_eq!(only_document(&large).as_sequence().map(Vec::len), Some(40_000));
     }
@@ -218,7 +205,7 @@ mod tests {
     #[test]
     fn a_repeated_key_is_named_where_it_stands_the_second_time() {
         assert!(error_text("a:\n  b: 1\n  c: 2\n  b: 3").starts_with("4:3: the key stands twice"));
-        assert!(error_text("!tag\na: 1\na: 2\nb: [*c]").contains("the key stands twice"));
+        assert!(error_text("!tag\na: 1\na: 2\nb: [c]").contains("the key stands twice"));
     }
 
     #[test]
@@ -237,13 +224,23 @@ mod tests {
     }
 
     #[test]
-    fn what_only_serde_yaml_accepts_is_read_unless_it_could_hide_something_from_the_checks() {
-        let lenient = "a: \"b\"#comment\n";
-        assert_eq!(only_document(&format!("{lenient}c: [d]"))["c"][0], "d");
-
-        for hidden in ["[".repeat(100_000), "[&x 1, &x 2, *x, &y 3]".to_owned()] {
-            let error = error_text(&format!("{lenient}c: {hidden}"));
+    fn what_only_serde_yaml_accepts_is_refused_at_its_line_whatever_follows() {
+        let deep = format!("c: {}", "[".repeat(100_000));
+        for rest in ["c: [d]", "c: 1\nc: 2", "c: [&x 1, &x 2, *x, &y 3]", &deep] {
+            let error = error_text(&format!("a: \"b\"#comment\n{rest}"));
             assert!(error.starts_with("1:7: this is not YAML: comment"), "{error}");
         }
+        assert!(error_text("a: b\nc: [\n\td]").starts_with("3:"));
+        assert_eq!(only_document("a: \"b\" # R&D, Q&A, ops & dev\nc: [\n  d]")["c"][0], "d");
+    }
+
+    #[test]
+    fn an_invisible_character_is_named_with_its_line() {
+        for character in ['\u{1b}', '\u{85}', '\u{2028}', '\u{2029}'] {
+            let error = error_text(&format!("a: 1\nb: 2 # c{character}d: 3"));
+            assert!(error.starts_with("2:9: an invisible character (U+"), "{error}");
+        }
+        let error = error_text("# header\n\u{feff}a: 1\nb: 2\n");
+        assert!(error.starts_with("2:1: an invisible character (U+FEFF)"), "{error}");
     }
 }

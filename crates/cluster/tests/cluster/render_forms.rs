@@ -397,6 +397,7 @@ fn of_an_environment_only_etcds_variables_count() {
     let found = env_settings([
         ("PATH", "/bin"),
         ("ETCD_NAME", "a"),
+        ("ETCD_DATA_DIR", "/is/unset/by/the/next"),
         ("ETCD_DATA_DIR", ""),
         ("ETCD_VERSION", "3"),
     ]);

@@ -336,9 +336,10 @@ fn a_file_with_nothing_of_ours_in_it_is_refused_with_what_to_begin_with() {
     for text in ["hello", "- a", "5"] {
         assert!(line(text).contains("the file holds no mapping of fields"), "{text:?}");
     }
-    for text in ["{", "a: b: c", "\u{0}", "a: [b"] {
+    for text in ["{", "a: b: c", "a: [b"] {
         assert!(line(text).contains("this is not YAML"), "{text:?}: {}", line(text));
     }
+    assert!(line("\u{0}").starts_with("c.yaml:1: an invisible character (U+0000)"));
 }
 
 #[test]
@@ -349,12 +350,11 @@ fn a_key_that_holds_a_line_break_is_told_on_one_line() {
     assert!(twice.contains("the key stands twice"), "{twice}");
 }
 
-/// The line of such a key is not found, and what is not YAML has no end of documents behind it.
 #[test]
-fn a_key_that_stands_twice_before_what_is_not_yaml_is_told() {
-    for rest in ["c: [", "---\n["] {
+fn what_is_not_yaml_is_told_before_a_key_that_stands_twice() {
+    for (rest, number) in [("c: [", 3), ("---\n[", 4)] {
         let refused = line(&format!("\"a\\tb\": 1\n\"a\\tb\": 2\n{rest}\n"));
-        assert!(refused.contains("the key stands twice"), "{refused}");
+        assert!(refused.starts_with(&format!("c.yaml:{number}: this is not YAML")), "{refused}");
     }
 }
 

@@ -116,9 +116,12 @@ impl ConfigFile {
             let begins = |line: &str| {
                 let line = line.trim_start();
                 let line = line.strip_prefix("export ").unwrap_or(line);
-                line.split_once('=').is_some_and(|(it, _)| it.trim() == name)
+                line.split_once('=').is_some_and(|(variable, _)| variable.trim() == name)
             };
-            return self.text.lines().position(begins).map(|at| at + 1);
+
+            // The last assignment counts.
+            let assignments = self.text.lines().zip(1..).filter(|(line, _)| begins(line));
+            return assignments.last().map(|(_, number)| number);
         }
         yaml::line_of(&self.text, &[PathPart::Key(setting.to_owned())])
     }
