@@ -44,17 +44,19 @@ impl Password {
     /// Why the content of `origin`, a file or a key of a Secret, is no password. It is never quoted.
     pub fn parse(origin: &str, content: &[u8], version: String) -> Result<Password, Fault> {
         let fault = |what: &str, fix: &str| Fault::new(format!("{origin} {what}"), fix);
-        let write = "write a password into it";
-        let text = decode_text(content).map_err(|_| fault("is no text", write))?;
+        let Ok(text) = decode_text(content) else {
+            return Err(fault("is no text in UTF-8", "save the password as UTF-8"));
+        };
+
         match text.trim_end_matches(['\r', '\n']) {
-            "" => Err(fault("is empty", write)),
-            it if it.len() > MAX_PASSWORD_BYTES => {
+            "" => Err(fault("is empty", "write a password into it")),
+            password if password.len() > MAX_PASSWORD_BYTES => {
                 Err(fault("has more than 72 bytes", "shorten it"))
             }
-            it if it.contains(['\r', '\n']) => {
+            password if password.contains(['\r', '\n']) => {
                 Err(fault("has several lines", "keep only the password"))
             }
-            it => Ok(Password { text: it.to_owned(), version }),
+            password => Ok(Password { text: password.to_owned(), version }),
         }
     }
 }
@@ -366,6 +368,8 @@ mod tests {
         for content in [&b"p w "[..], b"p w \n", b"\xef\xbb\xbfp w \r\n", b"\xff\xfep\0 \0w\0 \0"] {
             assert_eq!(parse(content).as_deref(), Ok("p w "));
         }
+        let without_mark = parse(b"p\0w\0").unwrap_err();
+        assert!(without_mark.to_string().ends_with("save the password as UTF-8"), "{without_mark}");
         for content in [&b""[..], b"\n", b"one\ntwo\n", &[b'x'; 73]] {
             assert!(parse(content).is_err());
         }
