@@ -76,7 +76,12 @@ impl AtomicFile {
     ///
     /// Those of the file system.
     pub fn commit(self) -> io::Result<()> {
-        self.commit_with(|draft, target| draft.persist(target))
+        // `persist` would rename past the C library, unseen by the tests that cut the power.
+        self.commit_with(|mut draft, target| {
+            fs::rename(draft.path(), target)?;
+            draft.disable_cleanup(true);
+            Ok(())
+        })
     }
 
     /// As [`AtomicFile::commit`], but an existing target stays.
@@ -85,12 +90,15 @@ impl AtomicFile {
     ///
     /// Also [`io::ErrorKind::AlreadyExists`].
     pub fn commit_if_absent(self) -> io::Result<()> {
-        self.commit_with(|draft, target| draft.persist_noclobber(target))
+        self.commit_with(|draft, target| {
+            draft.persist_noclobber(target)?;
+            Ok(())
+        })
     }
 
     fn commit_with(
         self,
-        rename: impl FnOnce(NamedTempFile, &Path) -> Result<File, tempfile::PersistError>,
+        rename: impl FnOnce(NamedTempFile, &Path) -> io::Result<()>,
     ) -> io::Result<()> {
         self.file().sync_all()?;
         rename(self.draft, &self.target)?;
