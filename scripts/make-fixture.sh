@@ -6,7 +6,7 @@
 # | In the archive | What |
 # |---|---|
 # | cluster.yaml, home/ | A stopped cluster of three with history, a lease, and TLS and users if the release has them |
-# | expected/, snapshot.db | What its members have answered last, and their snapshot |
+# | expected/, snapshot.db | What its members have answered last, and their snapshot if the release has those |
 # | backups/, backup.key | Its encrypted backups, with changes after the full one |
 # | host/ | The home of one of three hosts |
 # | care.yaml, care/, care-backups/ | An agent that has looked after the cluster as external members |
@@ -109,7 +109,8 @@ write_keys() {
 record_answers() {
     etcdctl get / --prefix -w json >expected/keys.json
     etcdctl member list >expected/members
-    etcdctl snapshot save snapshot.db 2>&1
+    # Snapshots came with the backups.
+    if has_field backup; then etcdctl snapshot save snapshot.db 2>&1; fi
 }
 
 care_for_cluster() {

@@ -139,14 +139,10 @@ fn opens_whole(release: &str, parts: &[&str]) {
     }
 
     // These come first, because the backup job of this release will write to the store.
-    quorate(&[
-        "snapshot",
-        "restore",
-        &fixture.path("snapshot.db"),
-        "--data-dir",
-        &fixture.path("new"),
-    ]);
     if fixture.has("backups") {
+        let snapshot = fixture.path("snapshot.db");
+        quorate(&["snapshot", "restore", &snapshot, "--data-dir", &fixture.path("new")]);
+
         fixture.backup("backups", &["verify"]);
         let before_deletion = fixture.read("expected/revision-before-deletion");
         assert!(fixture.backup("backups", &["get", "/leased"]).contains("held"));
@@ -178,6 +174,11 @@ fn opens_whole(release: &str, parts: &[&str]) {
             if keys.contains("written") && keys.contains("held") { Ok(()) } else { Err(keys) }
         });
     }
+}
+
+#[test]
+fn the_data_of_the_first_0_1_opens_whole() {
+    opens_whole("fe5edd1", &[]);
 }
 
 #[test]

@@ -22,8 +22,13 @@ macro_rules! fixture {
     };
 }
 
-const FIXTURES: &[(&str, &str)] =
-    &[fixture!("6491164"), fixture!("28e71fb"), fixture!("d93a304"), fixture!("42450b37")];
+const FIXTURES: &[(&str, &str)] = &[
+    fixture!("fe5edd1"),
+    fixture!("6491164"),
+    fixture!("28e71fb"),
+    fixture!("d93a304"),
+    fixture!("42450b37"),
+];
 
 impl Story {
     fn without_pods(resource: Value, claims: Value) -> Story {
