@@ -45,7 +45,8 @@ kind: EtcdCluster
 metadata: {name: c}
 spec: {replicas: 3}
 END
-kubectl -n fixture wait --for=condition=Ready --timeout=240s etcdcluster/c
+# The first release has the phase Ready, but not that condition.
+kubectl -n fixture wait --for=jsonpath='{.status.phase}'=Ready --timeout=240s etcdcluster/c
 
 kubectl -n fixture get etcdcluster c -o json >"$work/resource.json"
 kubectl -n fixture get persistentvolumeclaims -o json >"$work/claims.json"
