@@ -1,6 +1,6 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 4d062ade04b974b5e247c1f797cdf48a59b3ab908e12a00dd7cc4441c7b571be
+# inputs: sha256 fd45318c7257e1052b834f03f3c68c929cdc6088a4860ebf6e3b64ff85dadb8b
 # content: sha256 94d21538632eb16fc0ee3764fb2bb1ad428ea5edf083198fabd731ad083d4276
 apiVersion: v1
 kind: Namespace
