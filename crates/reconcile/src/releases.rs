@@ -33,7 +33,8 @@ impl ReleaseHistory {
                     Some(engine) => engine,
                     None => Box::pin(client.engine_release(url, status)).await,
                 };
-                (node.clone(), MemberRelease { member: status.member, engine })
+                let found = MemberRelease { member: status.member, engine };
+                (node.clone(), keep_known_engine(self.0.get(node), found))
             });
         }
 
@@ -56,6 +57,37 @@ impl ReleaseHistory {
         match last.engine {
             EngineRelease::Quorate(LAST_UNNAMED) | EngineRelease::Upstream => Some(last.engine),
             EngineRelease::Quorate(_) | EngineRelease::Unknown => None,
+        }
+    }
+}
+
+/// A member whose metrics are refused looks like an upstream etcd whose port speaks only gRPC. No member
+/// of the embedded engine becomes one, so its last release counts until another can be read.
+fn keep_known_engine(last: Option<&MemberRelease>, found: MemberRelease) -> MemberRelease {
+    let Some(last) = last.filter(|last| last.member == found.member) else { return found };
+
+    match (last.engine, found.engine) {
+        (EngineRelease::Quorate(_), EngineRelease::Upstream) => *last,
+        _ => found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::MemberId;
+
+    use super::*;
+
+    #[test]
+    fn an_old_member_whose_metrics_are_refused_is_not_taken_for_an_upstream_etcd() {
+        let reading = |id, engine| MemberRelease { member: MemberId(id), engine };
+        let old = reading(1, EngineRelease::Quorate(Release::FIRST));
+        assert_eq!(keep_known_engine(Some(&old), reading(1, EngineRelease::Upstream)), old);
+
+        let upgraded = reading(1, EngineRelease::Quorate(LAST_UNNAMED));
+        let replaced = reading(2, EngineRelease::Upstream);
+        for found in [upgraded, replaced] {
+            assert_eq!(keep_known_engine(Some(&old), found), found);
         }
     }
 }
