@@ -56,7 +56,7 @@ fn upgrade(platform: &Platform, fixed_in: &str) -> Remedy {
             format!(
                 "save a snapshot, and upgrade one member after the other to {fixed_in} or later"
             ),
-            Command::Etcdctl("quorate snapshot save before-upgrade.db".to_owned()),
+            Command::SaveSnapshot("before-upgrade.db"),
         ),
         Platform::Kubernetes(_) => {
             Remedy::edit_spec(format!("set spec.image to etcd {fixed_in} or later ({GUIDE})"))

@@ -115,6 +115,8 @@ pub enum Command {
     Problems,
     /// Show what fills the store.
     Top,
+    /// Save a snapshot to the file of this name.
+    SaveSnapshot(&'static str),
     /// Do one run of the upkeep, without a question.
     Maintain {
         /// Whether the history is discarded although the quota has room.
@@ -188,6 +190,10 @@ impl Command {
         External { endpoints, variables, agent, manifest_options, .. }: &External,
     ) -> Option<String> {
         let with_variables = |line: &str| with_variables(Some(endpoints), variables, line);
+        let at_endpoints = |words: &str| {
+            let line = format!("{variables} quorate {words} --endpoints {}", shell_word(endpoints));
+            line.trim_start().to_owned()
+        };
         // The home of an agent leads to the password, the disks and the backups too.
         let quorate = |words: &str| match (
             agent.as_ref().and_then(|home| home.dir.as_ref()),
@@ -195,16 +201,14 @@ impl Command {
         ) {
             (Some(dir), _) => format!("quorate {words} --home {}", shell_word(dir)),
             (None, Some(options)) => format!("quorate {words} {options}"),
-            (None, None) => {
-                let line =
-                    format!("{variables} quorate {words} --endpoints {}", shell_word(endpoints));
-                line.trim_start().to_owned()
-            }
+            (None, None) => at_endpoints(words),
         };
 
         Some(match self {
             Command::Problems => quorate("status"),
             Command::Top => quorate("top"),
+            // The agent's home may be in a pod, where the file would be of no use.
+            Command::SaveSnapshot(file) => at_endpoints(&format!("snapshot save {file}")),
             Command::Maintain { compacts_anyway } => quorate(maintain_words(*compacts_anyway)),
             Command::Status | Command::Machines => {
                 with_variables("etcdctl endpoint status --cluster -w table")
@@ -244,6 +248,7 @@ impl Command {
             Command::Status => home.dir.as_ref().map(|_| quorate("status"))?,
             Command::Problems => quorate("status"),
             Command::Top => quorate("top"),
+            Command::SaveSnapshot(file) => quorate(&format!("snapshot save {file}")),
             Command::Maintain { compacts_anyway } => quorate(maintain_words(*compacts_anyway)),
             Command::Log(node) | Command::PreviousLog(node) => {
                 home.on_host_of(node, &tail(&format!("{node}/log"))?)
@@ -314,6 +319,9 @@ impl Command {
             Command::Status => format!("kubectl describe {reference}"),
             Command::Problems => format!("kubectl quorate status {cluster}"),
             Command::Top => format!("kubectl quorate top {cluster}"),
+            Command::SaveSnapshot(file) => {
+                format!("kubectl quorate snapshot save {cluster} {file}")
+            }
             Command::Maintain { compacts_anyway } => {
                 format!("kubectl quorate {} {cluster}", maintain_words(*compacts_anyway))
             }

@@ -23,7 +23,7 @@ pub(super) fn find(case: &Case<'_>) -> Vec<Finding> {
     let cause = format!("the data of {} in {} does not last: {why}", case.node, case.data_dir());
     let mut finding = Finding::new(ProblemKind::DiskUnusable, Weight::Warning, cause);
     if case.local.is_serving {
-        let save = Command::Etcdctl("quorate snapshot save before-move.db".to_owned());
+        let save = Command::SaveSnapshot("before-move.db");
         finding = finding.remedy(Remedy::run("save a snapshot before anything stops it", save));
     }
 

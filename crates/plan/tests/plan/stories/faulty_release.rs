@@ -3,7 +3,7 @@
 use quorate_cluster::{EngineRelease, MemberId, MemberRelease, ObservedStore, Release};
 use quorate_plan::Step;
 use quorate_plan::report::{
-    ClusterHealth, Facts, Home, Platform, Problem, ProblemKind, Report, Resource,
+    ClusterHealth, External, Facts, Home, Platform, Problem, ProblemKind, Report, Resource,
 };
 
 use super::paper::{Paper, name};
@@ -41,6 +41,17 @@ fn every_platform_warns_of_a_faulty_etcd_and_not_of_the_embedded_engine() {
         assert_eq!(find(EngineRelease::Quorate(Release::OLDEST_SUPPORTED), "3.7.3"), None);
         assert_eq!(find(EngineRelease::Unknown, "3.7.3"), None);
     }
+}
+
+#[test]
+fn the_snapshot_before_an_upgrade_names_its_cluster_so_that_it_works_in_any_directory() {
+    let external = External { endpoints: "http://db:2379".to_owned(), ..External::default() };
+    let platform = Platform::External(external);
+
+    let problem = warning(platform.clone(), EngineRelease::Upstream, &["3.7.4"; 3]).unwrap();
+    let advice = problem.render(&platform).advice();
+    let command = "quorate snapshot save before-upgrade.db --endpoints http://db:2379";
+    assert!(advice.contains(command), "{advice}");
 }
 
 #[test]
