@@ -21,6 +21,7 @@ on_both_engines![
     users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled,
     a_recovery_from_the_backups_does_not_bring_back_a_removed_user,
     neither_a_missing_password_nor_plain_text_lets_anybody_in,
+    the_status_shows_authentication_that_came_with_a_restore_until_it_is_disabled,
 ];
 
 on_embedded![a_password_is_enough_where_certificates_are_optional];
@@ -107,6 +108,28 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user(engine: Engine
     cluster.quorate(&["recover", "--from-backup", "--yes"]).ok();
     cluster.with_up(|up| up.wait_for_line("delete the user alice", SOON));
     expect(&cluster, "users/alice", "put a b", "permission denied");
+}
+
+fn the_status_shows_authentication_that_came_with_a_restore_until_it_is_disabled(engine: Engine) {
+    let original = Cluster::declared_on(engine, 1);
+    original.declare(&["tls: {}", "auth: {}"]);
+    original.up();
+    let store = original.home.dir();
+    original.quorate(&["snapshot", "save", store.join("saved.db").to_str().unwrap()]).ok();
+
+    let restored = Cluster::declared_on(engine, 1);
+    let source = format!("store: {{path: {}}}, snapshot: saved.db", store.display());
+    restored.declare(&["tls: {}", &format!("restore: {{from: {{{source}}}}}")]);
+    let shows_auth = || restored.quorate(&["status"]).ok().contains("enabled (Applied)");
+    restored.up();
+    assert!(shows_auth());
+    expect(&restored, "client", "put a b", "permission denied");
+
+    // A new reconciler checks at once, which spares the test the wait for the next check.
+    expect(&restored, "root", "auth disable", "Authentication Disabled");
+    restored.kill_up();
+    restored.up();
+    assert!(!shows_auth());
 }
 
 fn neither_a_missing_password_nor_plain_text_lets_anybody_in(engine: Engine) {

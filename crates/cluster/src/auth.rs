@@ -136,11 +136,11 @@ impl AuthStatus {
         (self.problem, self.fault) = (fault.as_ref().map(Fault::to_string), fault);
     }
 
-    /// What stays recorded once the spec has no `auth`: only that authentication is still enabled, which
-    /// keeps etcd's v2 API off (safety 41).
-    pub fn without_section(&self) -> Option<AuthStatus> {
+    /// What is recorded while the spec has no `auth`: only that authentication is enabled all the same,
+    /// which keeps etcd's v2 API off (safety 41).
+    pub fn undeclared(is_enabled: bool) -> Option<AuthStatus> {
         let phase = AuthPhase::Applied;
-        self.enabled.then(|| AuthStatus { enabled: true, phase, ..AuthStatus::default() })
+        is_enabled.then(|| AuthStatus { enabled: true, phase, ..AuthStatus::default() })
     }
 
     /// Adds the names that the spec declares.

@@ -111,6 +111,8 @@ pub struct AuthReconciler {
     verified: BTreeMap<String, String>,
     /// The position in `verified` of the password that was last tried again.
     last_recheck: usize,
+    /// When a cluster without `spec.auth` was last asked whether authentication is enabled.
+    last_undeclared_check: Option<Timestamp>,
 }
 
 impl fmt::Debug for AuthReconciler {
@@ -131,6 +133,17 @@ impl AuthReconciler {
         self.last_pass.as_ref().is_none_or(|(declared, at)| {
             declared.spec != *spec || Clock.steady_now().since(*at) >= interval
         })
+    }
+
+    /// Whether it is time to ask a cluster without `spec.auth` whether authentication is enabled. If so,
+    /// the wait for the next check begins, so that a member that refuses is not asked in every turn.
+    pub fn begin_undeclared_check(&mut self) -> bool {
+        let now = Clock.steady_now();
+        let is_due = self.last_undeclared_check.is_none_or(|last| now.since(last) >= RECHECK_MS);
+        if is_due {
+            self.last_undeclared_check = Some(now);
+        }
+        is_due
     }
 
     /// Makes the changes that are due, and notes the result in `status`. The caller has recorded

@@ -174,7 +174,8 @@ pub(in crate::cli) fn security_lines(
         let problem = problem.as_ref().map_or_default(|problem| format!("; {problem}"));
         let users = users.len();
         let roles = roles.len();
-        let text = format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}");
+        let text =
+            format!("{switch} ({phase:?}); declared users: {users}, roles: {roles}{problem}");
         lines.push(("auth", text));
     }
 

@@ -134,8 +134,7 @@ mod tests {
     #[test]
     fn the_v2_api_stays_off_for_as_long_as_authentication_outlasts_its_section() {
         for enabled in [true, false] {
-            let status = AuthStatus { enabled, ..AuthStatus::default() };
-            let recorded = status.without_section();
+            let recorded = AuthStatus::undeclared(enabled);
             let spec = ClusterSpec::default();
             assert_eq!(spec.avoids_v2_api(Defaults::Former, recorded.as_ref()), enabled);
         }

@@ -27,10 +27,22 @@ pub(super) async fn advance<E: Security>(
 
     let is_settled =
         *step == Step::Done && !progress.tls.has_reached(&goal) && executor.can_move_tls(seen);
-    let is_auth_enabled =
-        if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
-    if is_auth_enabled == Some(false) && executor.spec().auth.is_none() {
-        progress.auth = None;
+
+    // Authentication outlasts `spec.auth`, and a backup brings it along.
+    let is_undeclared = executor.spec().auth.is_none();
+    let may_be_enabled = progress.auth.is_some() || executor.spec().restore.is_some();
+    let checks_undeclared = is_undeclared
+        && may_be_enabled
+        && *step == Step::Done
+        && executor.auth_reconciler().begin_undeclared_check();
+
+    let is_auth_enabled = if is_settled || checks_undeclared {
+        is_auth_enabled(executor.members(seen)).await
+    } else {
+        None
+    };
+    if is_undeclared && let Some(is_enabled) = is_auth_enabled {
+        progress.auth = AuthStatus::undeclared(is_enabled);
     }
 
     let observed: &Observed = seen.borrow();
@@ -57,7 +69,7 @@ async fn apply_users<E: Security>(
         return recorded.auth.clone().filter(|status| status.phase == AuthPhase::Applied);
     }
     let Some(spec) = executor.spec().auth.clone() else {
-        return recorded.auth.as_ref().and_then(AuthStatus::without_section);
+        return recorded.auth.as_ref().and_then(|status| AuthStatus::undeclared(status.enabled));
     };
 
     // New names are recorded in one turn and created in the next (safety 41).
