@@ -229,7 +229,7 @@ async fn the_commands_of_the_quick_start_work() {
         // The commands delete a volume, which otherwise only the end of a scenario may do.
         it.watch.is_ending(true);
         run(delete).await;
-        it.expect_event("Promoting", "hilinux-etcd-cluster-1").await;
+        it.expect_event("Promoting", "three-replicas-1").await;
         run("kubectl delete etcdclusters.quorate.dev --all".to_owned()).await;
         helm(&["uninstall", RELEASE, "--wait", "--timeout=60s"]);
         clean_up(&it.bed).await;
