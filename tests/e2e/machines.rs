@@ -45,7 +45,8 @@ async fn first_elsewhere(
 
 async fn is_ready(it: &Scenario, machine: &str) {
     let nodes: Api<Node> = Api::all(it.bed.kube.clone());
-    until("the machine to be ready", seconds(60), async || {
+    // After a partition, the kubelet can back off for a minute before it watches and reports again.
+    until("the machine to be ready", seconds(120), async || {
         let node = nodes.get_opt(machine).await.ok().flatten();
         let conditions =
             node.and_then(|it| it.status).and_then(|it| it.conditions).unwrap_or_default();
