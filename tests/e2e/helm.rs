@@ -19,7 +19,7 @@ use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 
 /// Where the releases go.
-const HOME: &str = "quorate-e2e-helm-system";
+pub(crate) const HOME: &str = "quorate-e2e-helm-system";
 /// The release, after which its objects are named.
 const RELEASE: &str = "e2e";
 const OPERATOR: &str = "e2e-operator";

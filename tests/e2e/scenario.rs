@@ -87,6 +87,10 @@ async fn run(name: &str, body: impl AsyncFnOnce(&Scenario)) {
             super::machines::all_machines(&it).await;
         }
     }
+    if result.is_err() && !Bed::keeps() {
+        // The operator of a release that is left over would act in all later scenarios.
+        it.bed.forget(super::helm::HOME).await;
+    }
     it.watch.is_ending(true);
     it.bring_back_operator().await;
     if result.is_ok() || !Bed::keeps() {
