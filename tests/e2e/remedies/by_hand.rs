@@ -71,7 +71,11 @@ async fn take_address(scenario: &Scenario) {
     scenario.patch(json!({"paused": true})).await;
     desk.wait_for("Paused", "");
     desk.etcdctl(&format!("member update {id} --peer-urls={}", url_of("absent")));
-    desk.etcdctl(&format!("member add guest --learner --peer-urls={}", url_of(&pod.name_any())));
+
+    // c-1 no longer hears the leader, so a call through it takes effect and then times out.
+    let add = format!("member add guest --learner --peer-urls={}", url_of(&pod.name_any()));
+    desk.etcdctl_until(&add, |ran| ran.code == Some(0) || ran.text().contains("already exists"));
+
     remove_pod(scenario, &pod).await;
     scenario.patch(json!({"paused": false})).await;
 }

@@ -100,13 +100,18 @@ impl<'a> Desk<'a> {
 
     /// Runs etcdctl as root. It is tried again, because a member refuses changes shortly after its start.
     pub(crate) fn etcdctl(&self, arguments: &str) -> String {
+        self.etcdctl_until(arguments, |ran| ran.code == Some(0))
+    }
+
+    /// The same for a call that may be done although it fails.
+    pub(crate) fn etcdctl_until(&self, arguments: &str, is_done: impl Fn(&Ran) -> bool) -> String {
         let namespace = &self.scenario.namespace;
         let line =
             format!("kubectl quorate etcdctl {} -n {namespace} -- {arguments}", self.cluster);
 
         eventually(arguments, PATIENCE, || {
             let ran = self.run(&line);
-            if ran.code == Some(0) {
+            if is_done(&ran) {
                 return Ok(ran.stdout);
             }
             std::thread::sleep(PAUSE);
