@@ -23,4 +23,6 @@ def test_quorate_agrees_with(release):
     for name in tests:
         assert name in listed
 
+    # etcd 3.6 has dropped the v2 API, so that test is left to `make verify`.
+    command += ["--skip", "keys_of_the_v2_api"]
     subprocess.run(command, env=os.environ | programs | {"SYNC_STEP": "1"}, check=True)
