@@ -58,7 +58,7 @@ jobs:
         trap 'cat up.log' EXIT
         until endpoints=$(grep -som 1 'ETCDCTL_ENDPOINTS=http[^ ]*' up.log); do sleep 1; done
         quorate bench put --endpoints "${endpoints#*=}" --clients 10 --total 1000
-        rm -r .quorate/local/local-1/data
+        mv .quorate/local/local-1/data lost
         until grep -q 'promote .* of local-1' up.log && quorate status; do sleep 1; done
         quorate down --delete-data -y
     - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

@@ -1,8 +1,8 @@
 //! Hosts that have only IPv6 addresses.
 
-use std::fs;
 use std::path::Path;
 
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::spec::write_whole;
@@ -73,7 +73,7 @@ fn hosts_on_ipv6_are_repaired_and_keep_their_tls_when_its_section_is_left_bare(e
         });
 
         let mark = third.printed().len();
-        fs::remove_dir_all(third.data()).unwrap();
+        delete_dir(third.data());
         third.prints_after(mark, "start etcd3");
         answers(third, &format!("[{}]", address(third)), "get a", "kept");
         for host in hosts {
