@@ -2,9 +2,10 @@
 
 const assert = require('node:assert/strict');
 const { createHash } = require('node:crypto');
+const dns = require('node:dns/promises');
 const { on, once } = require('node:events');
 const { readFileSync } = require('node:fs');
-const { test } = require('node:test');
+const { mock, test } = require('node:test');
 const { setImmediate } = require('node:timers/promises');
 const etcd = require('etcd3');
 const etcdUtil = require('etcd3/lib/util');
@@ -25,16 +26,20 @@ etcdUtil.debounce = (milliseconds, action) => {
   return restart;
 };
 
+// Node does not accept an IP address as the name of a TLS server, and etcd3 ignores gRPC's option for
+// another name when it logs in. So the members, which share an address, get the name in their certificate.
+const endpoints = env.ETCDCTL_ENDPOINTS.split(',').map((endpoint) => new URL(endpoint));
+const hosts = endpoints.map(({ protocol, port }) => `${protocol}//localhost:${port}`);
+mock.method(dns, 'lookup', async () => [{ address: endpoints[0].hostname, family: 4 }]);
+
 function connect(t, user = env.ETCDCTL_USER) {
-  const options = { hosts: env.ETCDCTL_ENDPOINTS.split(',') };
+  const options = { hosts };
   if (env.ETCDCTL_CACERT) {
     options.credentials = {
       rootCertificate: readFileSync(env.ETCDCTL_CACERT),
       certChain: readFileSync(env.ETCDCTL_CERT),
       privateKey: readFileSync(env.ETCDCTL_KEY),
     };
-    // Node does not accept an IP address as the name of a TLS server.
-    options.grpcOptions = { 'grpc.ssl_target_name_override': 'localhost' };
   }
   if (user) {
     const [username, password] = user.split(':');
