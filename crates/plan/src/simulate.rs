@@ -157,7 +157,7 @@ fn reason_for_removal(why: RemoveReason) -> &'static str {
         RemoveReason::LearnerMoves => "etcd may list a learner as a voter once its URL is updated",
         RemoveReason::NeverVotes => "its vote never counts, and etcd refuses to promote it",
         RemoveReason::ForeignUnstarted => {
-            "it counts towards the quorum without running, so the cluster tolerates fewer failures"
+            "it does not run, yet as a voter it counts towards the quorum, and as a learner it keeps others from joining"
         }
         RemoveReason::Replace(Evidence::Requested) => {
             "its replacement was requested, and the others hold a quorum without it"

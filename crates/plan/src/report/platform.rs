@@ -320,7 +320,7 @@ impl Command {
             Command::Problems => format!("kubectl quorate status {cluster}"),
             Command::Top => format!("kubectl quorate top {cluster}"),
             Command::SaveSnapshot(file) => {
-                format!("kubectl quorate snapshot save {cluster} {file}")
+                format!("kubectl quorate snapshot save {name} {file} -n {namespace}")
             }
             Command::Maintain { compacts_anyway } => {
                 format!("kubectl quorate {} {cluster}", maintain_words(*compacts_anyway))

@@ -84,7 +84,7 @@ fn remedies_of_obstacle(
         }
         Obstacle::RecoveryRequired(Loss::OnlyVoter { node, .. }) => {
             let has_deleted_claim = situation.facts.kubernetes.deleted_claims.contains_key(node);
-            has_deleted_claim.then(|| leave_deleted_claim(resource))
+            has_deleted_claim.then(leave_deleted_claim)
         }
         Obstacle::RelayInUse => {
             let end = "or, once the clients use the source, give spec.standby clients: ReadOnly and \
@@ -150,15 +150,14 @@ fn leave_foreign_data(node: &NodeName, observed: &Observed) -> Option<Vec<Remedy
 }
 
 /// Kubernetes keeps a deleted claim as long as its pod, so the only member still has all data.
-fn leave_deleted_claim(resource: &Resource) -> Vec<Remedy> {
-    let Resource { namespace, name, .. } = resource;
+fn leave_deleted_claim() -> Vec<Remedy> {
     let scale = "keep its pod, because the deleted claim goes with it, and copy the data to new \
         members";
-    let save = format!("kubectl quorate snapshot save {name} keys.db -n {namespace}");
+    let save = Command::SaveSnapshot("keys.db");
 
     vec![
         Remedy::run(scale, Command::Scale(3)),
-        Remedy::run("if there is no room for them, save the keys", Command::Exact(save)),
+        Remedy::run("if there is no room for them, save the keys", save),
     ]
 }
 

@@ -16,11 +16,15 @@ fn on_pods() -> Facts {
     Facts { platform: Platform::Kubernetes(resource), ..Facts::default() }
 }
 
-/// The first command of the problem with this reason.
-fn first_command(paper: &Paper, step: Step, facts: &Facts, reason: &str) -> String {
+/// The command of each remedy of the problem with this reason.
+fn commands(paper: &Paper, step: Step, facts: &Facts, reason: &str) -> Vec<Option<String>> {
     let problems = Report::new(&paper.wanted, &paper.seen, step, facts).problem_views();
     let problem = problems.into_iter().find(|problem| problem.reason == reason).expect(reason);
-    problem.remedies[0].command.clone().expect("a command")
+    problem.remedies.into_iter().map(|remedy| remedy.command).collect()
+}
+
+fn first_command(paper: &Paper, step: Step, facts: &Facts, reason: &str) -> String {
+    commands(paper, step, facts, reason).remove(0).expect("a command")
 }
 
 fn command_for(paper: &Paper, obstacle: Obstacle) -> String {
@@ -75,6 +79,8 @@ fn the_only_member_is_copied_while_its_pod_keeps_the_deleted_claim() {
     assert!(wiped.contains("snapshot save"), "{wiped}");
 
     facts.kubernetes.deleted_claims.insert(name(1), "n1-x".to_owned());
-    let deleted = first_command(&paper, paper.step(), &facts, "RecoveryRequired");
-    assert_eq!(deleted, "kubectl scale etcdclusters.quorate.dev paper -n db --replicas=3");
+    let deleted = commands(&paper, paper.step(), &facts, "RecoveryRequired");
+    let scale = "kubectl scale etcdclusters.quorate.dev paper -n db --replicas=3";
+    let save = "kubectl quorate snapshot save paper keys.db -n db";
+    assert_eq!(deleted, [Some(scale.to_owned()), Some(save.to_owned())]);
 }

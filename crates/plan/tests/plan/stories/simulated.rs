@@ -119,7 +119,7 @@ fn removals_and_stops_have_reasons_of_their_own() {
     stranger.seen.first_seen.insert(MemberId(9), ago(60));
     assert_eq!(
         why(&stranger),
-        "it counts towards the quorum without running, so the cluster tolerates fewer failures"
+        "it does not run, yet as a voter it counts towards the quorum, and as a learner it keeps others from joining"
     );
     let mut stuck = Paper::well(3);
     stuck.wants(4);
