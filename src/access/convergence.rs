@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_agent::cluster_file;
 use quorate_agent::home::ClusterHome;
 use quorate_cluster::backup::BackupStatus;
+use quorate_operator::resource::status::Phase;
 use quorate_plan::report::{ClusterHealth, ProblemView};
 
 use super::{Cluster, Home, HomeReport, HostView, Report, ResourceReport, Result, UpState};
@@ -81,8 +82,9 @@ impl ResourceReport {
     fn convergence(&self) -> Convergence {
         let verdict = &self.verdict;
         let status = self.object.status.as_ref();
-        let is_hibernated = self.object.spec.hibernated == Some(true)
-            && status.is_some_and(|status| status.hibernated);
+        // `status.hibernated` would not do, because it is written while all members still run.
+        let is_hibernated = self.object.spec.is_hibernated()
+            && status.is_some_and(|status| status.phase == Some(Phase::Hibernated));
 
         let missing = match verdict.health {
             _ if is_hibernated => None,
@@ -138,4 +140,40 @@ fn describe_vote(host: &HostView) -> Option<String> {
 fn describe_backups(status: Option<&BackupStatus>) -> Option<String> {
     let unready = status.filter(|status| !status.ready)?;
     Some(format!("the backups are not up to date: {}", unready.describe()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_operator::paper::{NOW, Paper};
+    use quorate_operator::status::{Sighting, Verdict};
+
+    use super::*;
+
+    /// What a hibernating cluster of three lacks once the pods of these members are gone.
+    fn missing_without_pods(ids: &[u64]) -> Option<String> {
+        let mut paper = Paper::new(3);
+        paper.hibernate();
+        for id in ids {
+            paper.delete_pod(*id);
+        }
+        paper.lose_quorum(90);
+        paper.report();
+
+        let (object, pods) = (paper.object().clone(), paper.member_pods());
+        let is_operator_ready = Some(true);
+        let sighting =
+            Sighting { is_operator_ready, pods: Some(&pods), status_failure: None, now: NOW };
+        let verdict = Verdict::of(&object, &sighting);
+
+        ResourceReport { object, verdict, is_operator_ready }.convergence().missing
+    }
+
+    #[test]
+    fn a_hibernation_is_awaited_until_the_last_pod_is_gone() {
+        for gone in [&[][..], &[1, 2]] {
+            let missing = missing_without_pods(gone).expect("a member still runs");
+            assert!(missing.contains("Hibernating"), "{missing}");
+        }
+        assert_eq!(missing_without_pods(&[1, 2, 3]), None);
+    }
 }
