@@ -9,7 +9,7 @@ use quorate::operator::bundle_of;
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use serde_json::json;
 
-use super::bed::upstream_image;
+use super::bed::skips_on_etcd;
 use super::exec::try_run_in_member;
 use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, until};
@@ -148,7 +148,7 @@ async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
 #[tokio::test]
 async fn a_password_is_enough_where_certificates_are_optional() {
     // For an upstream etcd, the API server refuses this spec.
-    if upstream_image().is_some() {
+    if skips_on_etcd() {
         return;
     }
     scenario("passwords", async |it| {

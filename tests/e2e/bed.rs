@@ -188,3 +188,12 @@ pub(crate) fn upstream_image() -> Option<String> {
     let is_upstream = variable("QUORATE_E2E_ENGINE").is_some_and(|it| it == "etcd");
     is_upstream.then(|| variable("QUORATE_E2E_ETCD").expect("QUORATE_E2E_ETCD names an image"))
 }
+
+/// Whether a test that needs the embedded engine has to be skipped in this run, which is then reported.
+pub(crate) fn skips_on_etcd() -> bool {
+    let is_upstream = upstream_image().is_some();
+    if is_upstream {
+        quorate_testkit::skip("it is about the embedded engine, and this run is with etcd");
+    }
+    is_upstream
+}

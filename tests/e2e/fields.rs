@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use table::{Field, Names, table};
 use tokio::time::Instant;
 
-use super::bed::{Bed, upstream_image};
+use super::bed::{Bed, skips_on_etcd, upstream_image};
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::wait::{seconds, throughout, until};
 
@@ -72,14 +72,6 @@ fn leaves(schema: &Value, path: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Whether the clusters run the embedded engine, whose figures and answers are looked at here.
-fn is_embedded() -> bool {
-    if upstream_image().is_some() {
-        quorate_testkit::skip("it is about the embedded engine, and this run is with etcd");
-    }
-    upstream_image().is_none()
-}
-
 /// All that belongs to each member, for the pointers of the table.
 async fn live(it: &Scenario) -> Vec<Value> {
     let clients = it.api::<Service>().get(&format!("{CLUSTER}-client")).await.expect("a Service");
@@ -118,7 +110,7 @@ async fn metrics(it: &Scenario, pod: &str) -> Value {
 
 #[tokio::test]
 async fn what_is_set_on_a_running_cluster_takes_effect() {
-    if !is_embedded() {
+    if skips_on_etcd() {
         return;
     }
     scenario("fields", async |it| {
@@ -295,7 +287,7 @@ async fn what_cannot_be_is_refused_by_the_api_server_with_the_field_and_the_reas
 
 #[tokio::test]
 async fn a_spec_that_cannot_be_followed_is_refused_and_the_last_good_one_stays_in_force() {
-    if !is_embedded() {
+    if skips_on_etcd() {
         return;
     }
     scenario("not-followed", async |it| {

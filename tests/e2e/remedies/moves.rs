@@ -5,12 +5,17 @@ use serde_json::json;
 
 use super::desk::Desk;
 use super::{PATIENCE, create_cluster};
+use crate::bed::skips_on_etcd;
 use crate::people::plugin;
 use crate::scenario::{CLUSTER, scenario};
 use crate::wait::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_led_from_its_first_copy_to_its_hand_over() {
+    if skips_on_etcd() {
+        return;
+    }
+
     scenario("remedy-standby", async |scenario| {
         let desk = Desk::of(scenario);
         let tls = json!({"client": {"names": ["etcd.example.org"]}});

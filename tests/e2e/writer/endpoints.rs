@@ -38,9 +38,14 @@ impl Endpoints {
             client = Some(Client::with_tls(Duration::from_secs(2), tls.ok()?));
         }
         *lock(&self.tls) = client;
+        self.reconnect().await;
+        certificate
+    }
+
+    /// Replaces all connections.
+    pub(crate) async fn reconnect(&self) {
         lock(&self.known).clear();
         self.refresh().await;
-        certificate
     }
 
     /// All that were found last.

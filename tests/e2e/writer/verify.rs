@@ -36,6 +36,9 @@ pub(crate) async fn verify(
     members: usize,
 ) -> Verified {
     let mut verified = Verified { promised: promised.len(), ..Verified::default() };
+    // After a partition, TCP's back-off can keep an old connection silent for as long again.
+    endpoints.reconnect().await;
+
     let begun = Instant::now();
     let revision = loop {
         endpoints.refresh().await;
