@@ -177,6 +177,12 @@ impl Bed {
             .map_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("e2e"), PathBuf::from)
     }
 
+    /// An image of the engine under test that the operator takes for an upgrade. There is only one of
+    /// etcd, but its longer name counts as another.
+    pub(crate) fn next_member_image(&self) -> String {
+        upstream_image().map_or_else(|| self.next.clone(), |image| format!("library/{image}"))
+    }
+
     /// Whether failed scenarios are to be left as they are.
     pub(crate) fn keeps() -> bool {
         variable("QUORATE_E2E_KEEP").is_some()

@@ -48,9 +48,7 @@ async fn an_option_and_an_image_are_changed_one_member_at_a_time_without_a_faile
         assert!(before.is_disjoint(&uids(it).await), "every pod was made anew");
         it.writer().none_failed("an option changed").await;
 
-        // There is one image of etcd, but its longer name is another image for the operator.
-        let next =
-            upstream_image().map_or_else(|| it.bed.next.clone(), |it| format!("library/{it}"));
+        let next = it.bed.next_member_image();
         let begun = it.patch(json!({"image": next})).await;
         it.settles(3, seconds(120)).await;
         it.reached("the image changed", begun, seconds(40));

@@ -72,13 +72,14 @@ async fn an_upgrade_begins_once_the_backups_are_repaired() {
         scenario.patch(json!({"backup": backup})).await;
         let failure = desk.wait_for("BackupFailing", "key");
         assert!(desk.run_printed(&failure, "describe pod").contains("Events:"));
-        scenario.patch(json!({"image": scenario.bed.next})).await;
+        let next = scenario.bed.next_member_image();
+        scenario.patch(json!({"image": next})).await;
 
         desk.act_as_told("BackupRequired", async |_, _| {
             desk.act_as_told("BackupFailing", async |_, _| create_key(scenario, "key").await);
         });
         scenario.settles(1, PATIENCE).await;
-        assert_eq!(crate::rolling::image(&scenario.pod("c-0").await), scenario.bed.next);
+        assert_eq!(crate::rolling::image(&scenario.pod("c-0").await), next);
     })
     .await;
 }

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::desk::Desk;
 use super::faults::{create_object, remove_pod};
 use super::{PATIENCE, create_cluster, plain_text, wait_for_next_voter};
+use crate::bed::upstream_image;
 use crate::scenario::{Scenario, scenario};
 
 /// Adds a learner, and runs it in a pod that is not the operator's.
@@ -20,6 +21,11 @@ async fn start_guest(scenario: &Scenario) {
     let members = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let members = members.expect("etcdctl prints the members").trim_matches('"');
 
+    // The engines cannot be members of one cluster.
+    let (image, command) = match upstream_image() {
+        Some(image) => (image, json!(["/usr/local/bin/etcd"])),
+        None => (scenario.bed.image.clone(), json!(["/quorate", "node"])),
+    };
     let spec = json!({
         "terminationGracePeriodSeconds": 1,
         "restartPolicy": "Never",
@@ -27,9 +33,10 @@ async fn start_guest(scenario: &Scenario) {
         "volumes": [{"name": "data", "emptyDir": {}}],
         "containers": [{
             "name": "guest",
-            "image": scenario.bed.image,
+            "image": image,
+            "command": command,
             "args": [
-                "node", "--name=guest", "--data-dir=/data/guest",
+                "--name=guest", "--data-dir=/data/guest",
                 format!("--initial-cluster={members}"), "--initial-cluster-state=existing",
                 "--listen-peer-urls=http://0.0.0.0:2380",
                 format!("--initial-advertise-peer-urls=http://{host}:2380"),

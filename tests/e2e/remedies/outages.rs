@@ -11,7 +11,7 @@ use serde_json::json;
 use super::desk::Desk;
 use super::faults::signal_member;
 use super::{PATIENCE, create_cluster, plain_text};
-use crate::bed::Bed;
+use crate::bed::{Bed, skips_on_etcd};
 use crate::disks::{HANGING_CLASS, Hang, can_hang, create_hanging_disks, remove_hanging_disks};
 use crate::machines::DroppedPackets;
 use crate::operator;
@@ -105,13 +105,15 @@ async fn two_members_that_vote_and_do_not_answer_are_brought_back() {
         pods.sort_by_key(|pod| machine_of(pod) == machine_of(&operator));
 
         // Without TLS the kubelets probe the client ports too, so the operator does not count as cut off.
-        // A member that answers it on the peer port would count as starting for minutes.
+        // An upstream etcd is probed on its port for metrics.
+        // A member that answers the operator on the peer port would count as starting for minutes.
         let mut firewalls = Vec::new();
         for pod in &pods[..2] {
             let to_pod = format!("-d {} -p tcp", address_of(pod));
             for rule in [
                 format!("PREROUTING {to_pod} --dport 2379"),
                 format!("OUTPUT {to_pod} --dport 2379"),
+                format!("OUTPUT {to_pod} --dport 2381"),
                 format!("PREROUTING -s {} {to_pod} --dport 2380", address_of(&operator)),
             ] {
                 firewalls.push(DroppedPackets::new(&*scenario.bed.platform, machine_of(pod), rule));
@@ -147,6 +149,11 @@ async fn repair_two_hanging_disks(scenario: &Scenario) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_storage_of_a_quorum_is_repaired() {
+    // An upstream etcd does not say that its disk hangs, and without a commit no member gets ahead of it.
+    if skips_on_etcd() {
+        return;
+    }
+
     let bed = Bed::open().await;
     if !can_hang(&bed) {
         return skip("the machines have no loop devices");

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::desk::Desk;
 use super::{PATIENCE, create_cluster};
+use crate::bed::skips_on_etcd;
 use crate::scenario::scenario;
 use crate::volumes::set_quota;
 
@@ -30,6 +31,10 @@ async fn a_spec_that_kubernetes_refuses_is_corrected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_with_which_the_member_does_not_run_is_taken_back() {
+    if skips_on_etcd() {
+        return;
+    }
+
     scenario("remedy-changes", async |scenario| {
         let desk = Desk::of(scenario);
         create_cluster(scenario, json!({"replicas": 1})).await;
