@@ -154,7 +154,7 @@ fn of_three_members_with_different_keys_the_right_one_is_kept() {
     on_site(Engine::Etcd, |site| {
         let spec = site.spec_of(3);
         let endpoints = spec.endpoints();
-        site.start_healthy(&spec, &["maintenance: {hashCheckSeconds: 5}"]);
+        site.start_healthy(&spec, &[]);
         eventually("a put", SOON, || wire::put(&endpoints, "account", b"balance=100"));
 
         for (node, wrong) in [("etcd2", b"balance=200"), ("etcd3", b"balance=300")] {
@@ -166,6 +166,8 @@ fn of_three_members_with_different_keys_the_right_one_is_kept() {
             });
         }
 
+        // A check between the two changes would have the first member replaced.
+        site.change(&site.file(&spec, &["maintenance: {hashCheckSeconds: 5}"]));
         site.act_as_told("KeysDiffer", &mut |_| {
             let right = site.report().unwrap().row("etcd1").member.clone().unwrap();
             etcdctl(3, &endpoints, &["move-leader", &right]).ok();
