@@ -1,6 +1,8 @@
 //! The problems of an upstream etcd, and of another release of it, for which a script stands in.
 
 use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
 
 use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, install};
 use quorate_testkit::etcdctl::etcdctl;
@@ -157,14 +159,20 @@ fn of_three_members_with_different_keys_the_right_one_is_kept() {
         site.start_healthy(&spec, &[]);
         eventually("a put", SOON, || wire::put(&endpoints, "account", b"balance=100"));
 
-        for (node, wrong) in [("etcd2", b"balance=200"), ("etcd3", b"balance=300")] {
-            // etcd writes its database a moment after it has answered.
-            eventually("the changed value", SOON, || {
-                change_stored_bytes(&site.node_home(node).join("data"), b"balance=100", wrong);
-                let keys = wire::local_keys(&spec.client_url(node), "account")?;
-                if keys.values().eq([wrong]) { Ok(()) } else { Err(format!("{keys:?}")) }
-            });
-        }
+        let change_balance = |node: &str, wrong: &[u8; 11]| {
+            change_stored_bytes(&site.node_home(node).join("data"), b"balance=100", wrong);
+            let keys = wire::local_keys(&spec.client_url(node), "account")?;
+            if keys.values().eq([wrong]) { Ok(()) } else { Err(format!("{node} has {keys:?}")) }
+        };
+        eventually("the changed values", SOON, || {
+            // etcd may serve its last writes from memory until it gets another. It commits that one a
+            // moment after it has answered, which could undo a change in between.
+            wire::put(&endpoints, "other", b"")?;
+            sleep(Duration::from_secs(1));
+
+            change_balance("etcd2", b"balance=200")?;
+            change_balance("etcd3", b"balance=300")
+        });
 
         // A check between the two changes would have the first member replaced.
         site.change(&site.file(&spec, &["maintenance: {hashCheckSeconds: 5}"]));
