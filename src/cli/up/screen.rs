@@ -272,11 +272,11 @@ impl Screen {
     fn report_kills(&mut self, observed: &Observed) {
         let ran_before = std::mem::take(&mut self.running);
         for (name, node) in &observed.nodes {
-            if matches!(node.process, Process::Running { .. }) {
+            let has_run = ran_before.contains(name);
+            if counts_as_running(&node.process, has_run) {
                 self.running.insert(name.clone());
             }
-            if ran_before.contains(name) && node.process == Process::Stopped && node.exit.is_none()
-            {
+            if has_run && node.process == Process::Stopped && node.exit.is_none() {
                 let text = format!(
                     "{name} was killed; if that was not on purpose, look for the OOM killer in `dmesg` on its machine"
                 );
@@ -372,6 +372,16 @@ fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
     home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
 }
 
+/// Whether an end of the node would be news. One that is being killed seems to prepare for a moment, because
+/// its lock outlasts its engine.
+fn counts_as_running(process: &Process, has_run: bool) -> bool {
+    match process {
+        Process::Running { .. } => true,
+        Process::Preparing => has_run,
+        Process::Stopped | Process::Unknown(_) => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -387,5 +397,13 @@ mod tests {
             let offered = admin_bundle_dir(&serde_yaml::from_str(spec).unwrap(), &home);
             assert_eq!(offered, home.bundle_dir(&bundle), "{spec}");
         }
+    }
+
+    #[test]
+    fn a_node_whose_lock_outlasts_its_engine_still_counts_as_running() {
+        assert!(counts_as_running(&Process::Running { supervised: true }, false));
+        assert!(counts_as_running(&Process::Preparing, true));
+        assert!(!counts_as_running(&Process::Preparing, false));
+        assert!(!counts_as_running(&Process::Stopped, true));
     }
 }
