@@ -54,7 +54,7 @@ pub(super) struct Screen {
     has_faulty_release: bool,
     /// How each node last ended. The user is told again only if a node ends for another reason.
     reported_exits: BTreeMap<NodeName, (ExitKind, String)>,
-    /// The nodes whose engine ran in the last turn.
+    /// The nodes that counted as running in the last turn.
     running: BTreeSet<NodeName>,
 }
 
@@ -372,8 +372,8 @@ fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
     home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
 }
 
-/// Whether an end of the node would be news. One that is being killed seems to prepare for a moment, because
-/// its lock outlasts its engine.
+/// Whether to warn if the next turn finds the node stopped without a record of its end. A node that is being
+/// killed can be observed as `Preparing`, because it still holds its lock after its engine has ended.
 fn counts_as_running(process: &Process, has_run: bool) -> bool {
     match process {
         Process::Running { .. } => true,

@@ -12,6 +12,7 @@ use crate::wait::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_led_from_its_first_copy_to_its_hand_over() {
+    // An upstream etcd cannot be a standby.
     if skips_on_etcd() {
         return;
     }

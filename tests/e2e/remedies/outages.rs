@@ -11,7 +11,7 @@ use serde_json::json;
 use super::desk::Desk;
 use super::faults::signal_member;
 use super::{PATIENCE, create_cluster, plain_text};
-use crate::bed::{Bed, skips_on_etcd};
+use crate::bed::Bed;
 use crate::disks::{HANGING_CLASS, Hang, can_hang, create_hanging_disks, remove_hanging_disks};
 use crate::machines::DroppedPackets;
 use crate::operator;
@@ -149,11 +149,6 @@ async fn repair_two_hanging_disks(scenario: &Scenario) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_storage_of_a_quorum_is_repaired() {
-    // An upstream etcd does not say that its disk hangs, and without a commit no member gets ahead of it.
-    if skips_on_etcd() {
-        return;
-    }
-
     let bed = Bed::open().await;
     if !can_hang(&bed) {
         return skip("the machines have no loop devices");

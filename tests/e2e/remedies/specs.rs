@@ -31,6 +31,7 @@ async fn a_spec_that_kubernetes_refuses_is_corrected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_with_which_the_member_does_not_run_is_taken_back() {
+    // With an upstream etcd, `spec.image` is not Quorate's, so a wrong one leads to other problems.
     if skips_on_etcd() {
         return;
     }
