@@ -10,10 +10,10 @@ use quorate_agent::run::LastStatus;
 use quorate_client::Client;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{Fault, NodeName, Observed, ReadResult, Wanted};
+use quorate_cluster::{Fault, Health, NodeName, Observed, ReadResult, Wanted};
 use quorate_plan::report::{Facts, Platform, Report, ServiceStatus, TurnFailure};
 use quorate_plan::{Obstacle, Step, next_step};
-use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
+use quorate_reconcile::stalls::{STALL_MS, has_unconfirmed_leader, lagging_nodes};
 use quorate_reconcile::{Failures, Work};
 
 use super::homes::next_command;
@@ -77,6 +77,12 @@ impl ClusterState {
         let (statuses, step) = (observation.statuses(), observation.next_step(&wanted));
         let state = ClusterState::new(wanted, observation.observed, statuses, step, spec.is_paused);
         Ok(ClusterState { hosts, pages, ..state })
+    }
+
+    /// Whether a member or an agent was asked, and has not answered in time.
+    fn is_anyone_silent(&self) -> bool {
+        self.observed.nodes.values().any(|node| node.health == Health::Silent)
+            || self.hosts.iter().any(|host| !host.answers)
     }
 
     /// The state of every node, in the order of their names.
@@ -190,17 +196,25 @@ impl Observer {
         }
     }
 
-    /// Observes for a command that does so only once: until each member that is behind another one has
-    /// either got on, or counts as stalled.
+    /// Observes for a command that does so only once: until each member that is behind another one, or
+    /// names a leader that no quorum confirms, has either got on or counts as stalled. A member or an agent
+    /// that is silent is asked once more, so that a busy machine raises no alarm.
     pub(super) async fn observe_and_confirm(&mut self) -> Result<ClusterState> {
         let mut state = self.observe().await?;
         let (mut lagging, first_at) = (lagging_nodes(&state.observed), state.observed.now);
-        while !lagging.is_empty() && state.observed.now.since(first_at) < 2 * STALL_MS {
+        while (!lagging.is_empty() || has_unconfirmed_leader(&state.observed))
+            && state.observed.now.since(first_at) < 2 * STALL_MS
+        {
             tokio::time::sleep(Duration::from_millis(LAG_PAUSE_MS)).await;
             state = self.observe().await?;
             lagging = &lagging & &lagging_nodes(&state.observed);
         }
-        self.confirm(state).await
+
+        if state.is_anyone_silent() {
+            self.observe_patiently().await
+        } else {
+            self.confirm(state).await
+        }
     }
 
     /// Asks again and waits longer if most members were silent.

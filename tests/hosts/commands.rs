@@ -103,6 +103,14 @@ fn status_and_plan_cover_the_cluster_and_down_concerns_one_host(engine: Engine) 
         assert!(slow.contains("MEMBER") && !slow.contains("no member answers"), "{slow}");
         assert_eq!(lab.healed(), ids);
 
+        let slow = while_stalled(&[second.agent()], || first.quorate(&["status"]).stdout);
+        assert!(slow.contains("AGENT") && !slow.contains("no agent answers"), "{slow}");
+
+        let follower = lab.three().into_iter().find(|host| !leads(host)).expect("a follower");
+        let engine = follower.engine().expect("an engine");
+        let slow = while_stalled(&[engine], || first.quorate(&["status"]).stdout);
+        assert!(slow.contains("MEMBER") && !slow.contains("silent"), "{slow}");
+
         first.quorate(&["down"]).ok();
         first.prints("the agent has ended with 0");
         wait_for("the node to end", || require(first.node().is_none(), "it runs"));

@@ -59,10 +59,13 @@ fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do(engine:
     };
 
     let leader = cluster.leader();
-    let followers = members.keys().filter(|it| **it != leader);
-    let hangs: Vec<_> = followers.map(|it| disks.hang_below(it, log)).collect();
-    status_shows("that nothing is committed", &|it| {
-        it.verdict == "no-quorum" || it.sentence.contains("commits no write")
+    let followers: Vec<_> = members.keys().filter(|node| **node != leader).collect();
+    let hangs: Vec<_> = followers.iter().map(|node| disks.hang_below(node, log)).collect();
+    status_shows("who keeps the writes from being committed", &|report| {
+        report.sentence.contains("commits no write")
+            && report.problem("MembersStalled").is_some()
+            && followers.iter().all(|node| report.row(node).health == "stalled")
+            && report.row(&leader).health != "stalled"
     });
     throughout("every member's place", Duration::from_secs(DELAY_SECONDS + 1), || {
         let printed = cluster.printed();

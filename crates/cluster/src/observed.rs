@@ -115,15 +115,21 @@ impl Observed {
     }
 
     /// Whether members have stalled, and the voters that work are no quorum. Reads may then still
-    /// succeed, but nothing is committed.
+    /// succeed, but nothing is committed. If no quorum answers, any node that has not stalled may work.
     pub fn is_stalled_below_quorum(&self) -> bool {
-        let Some(list) = self.members.known() else { return false };
+        let stalled = self.nodes.values().filter(|node| node.health.is_stalled()).count();
+        let list = match &self.members {
+            _ if stalled == 0 => return false,
+            ReadResult::Refused(_) => return false,
+            ReadResult::Unknown(_) => return self.nodes.len() - stalled < quorum(self.nodes.len()),
+            ReadResult::Known(list) => list,
+        };
+
         let voters = list.members.iter().filter(|it| it.role == Role::Voter).count();
         let works = |it: &&ObservedNode| {
             matches!(it.health, Health::Answers { role: Role::Voter, has_leader: true, .. })
         };
-        self.nodes.values().any(|it| it.health.is_stalled())
-            && self.nodes.values().filter(works).count() < quorum(voters)
+        self.nodes.values().filter(works).count() < quorum(voters)
     }
 
     /// The state of a move as the leader reports it, which knows most problems, or else as any member

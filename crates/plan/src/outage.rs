@@ -157,6 +157,10 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
         let what = WaitReason::Unknown(format!("the member list: {why_unknown}"));
         return Step::Wait { what, since: None };
     }
+    // Stalled members have their data, and the quorum returns with their disks.
+    if observed.is_stalled_below_quorum() {
+        return Step::Wait { what: WaitReason::Quorum(facts), since: None };
+    }
     let silent =
         known.iter().filter(|(_, n)| n.health == Health::Silent && n.unreachable_since.is_none());
     let silent: Vec<_> = silent.map(|(name, _)| (*name).clone()).collect();

@@ -17,7 +17,7 @@ use quorate_cluster::{
 use crate::record_times::RecordTimes;
 use crate::releases::ReleaseHistory;
 use crate::rollout::{CanaryHistory, RolloutReadings};
-use crate::stalls::StallHistory;
+use crate::stalls::{StallHistory, UnconfirmedLeaders};
 use crate::upkeep::UpkeepHistory;
 
 /// How long a voter that has served may answer only on its peer port, as an etcd does while it loads
@@ -45,6 +45,7 @@ pub struct ObservationHistory {
     served_at: BTreeMap<NodeName, Timestamp>,
     outage: Option<Outage>,
     stalls: StallHistory,
+    unconfirmed_leaders: UnconfirmedLeaders,
     pub(crate) canaries: CanaryHistory,
     /// Which release each member runs.
     pub releases: ReleaseHistory,
@@ -115,6 +116,8 @@ impl ObservationHistory {
             readings;
         let record = self.record_times.date(record, now);
         let first_seen = self.record_members(members.known(), now);
+        let election_ms = wanted.options.election_timeout_ms;
+        self.unconfirmed_leaders.mark_stalled(&mut nodes, &members, statuses, election_ms, now);
         let mut stores = observed_stores(statuses, members.known());
         // A stalled member still reports the alarms and the sizes that it had before.
         stores.retain(|name, _| nodes.get(name).is_none_or(|it| !it.health.is_stalled()));

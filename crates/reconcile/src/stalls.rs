@@ -4,6 +4,7 @@
 //! |---|---|
 //! | It applies nothing while another member is ahead | An upstream etcd, and any engine whose applying hangs |
 //! | Its status says that its disk has stalled | The embedded engine |
+//! | It keeps naming a leader that no quorum confirms, while another voter has none | An upstream etcd, if the disks of most members hang |
 //!
 //! A member is compared with the others and not with a deadline, so disks that are slow together
 //! are no stall.
@@ -11,13 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Status;
-use quorate_cluster::{Health, MemberId, NodeName, Observed, Role, Timestamp};
+use quorate_cluster::{
+    Health, MemberId, MemberList, NodeName, Observed, ObservedNode, ReadResult, Role, Timestamp,
+};
 
 /// How long a member may apply nothing although another one is ahead.
 pub const STALL_MS: u64 = 4_000;
 /// A member that is further behind may be waiting for a snapshot. etcd keeps 5,000 entries for its
 /// followers, and the embedded engine fewer if they are large.
 const MAX_LAG_ENTRIES: u64 = 1_000;
+/// A member whose raft loop runs gives its leader up within two election timeouts.
+const ELECTIONS_TO_GIVE_UP: u64 = 3;
 
 /// What is remembered of the members that run. If it is lost, a stall is found again.
 #[derive(Debug, Default)]
@@ -80,6 +85,78 @@ impl StallHistory {
     }
 }
 
+/// Since when each voter has named a leader that no quorum confirms.
+///
+/// etcd answers a Status call while its raft loop waits for the disk, with the leader of that time. If
+/// most members do so, nothing is committed and none gets ahead. They would look healthy, and the member
+/// that works would not, so a person would repair the wrong one.
+#[derive(Debug, Default)]
+pub(crate) struct UnconfirmedLeaders(BTreeMap<NodeName, (RaftPosition, Timestamp)>);
+
+/// The parts of a status that change when the member's raft loop gets on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RaftPosition {
+    leader: Option<MemberId>,
+    term: u64,
+    applied_index: u64,
+}
+
+impl UnconfirmedLeaders {
+    /// Records one observation, and marks the voters as stalled that should have given their leader up.
+    pub(crate) fn mark_stalled(
+        &mut self,
+        nodes: &mut BTreeMap<NodeName, ObservedNode>,
+        members: &ReadResult<MemberList>,
+        statuses: &BTreeMap<NodeName, Status>,
+        election_timeout_ms: Option<u64>,
+        now: Timestamp,
+    ) {
+        let elections_ms = election_timeout_ms.unwrap_or(0).saturating_mul(ELECTIONS_TO_GIVE_UP);
+        let earlier = std::mem::take(&mut self.0);
+
+        for name in voters_with_unconfirmed_leader(nodes, members) {
+            let Some((node, status)) = nodes.get_mut(&name).zip(statuses.get(&name)) else {
+                continue;
+            };
+            let Status { member, leader, raft_term: term, applied_index, .. } = *status;
+            let position = RaftPosition { leader, term, applied_index };
+            let unchanged = earlier.get(&name).filter(|(last, _)| *last == position);
+            let since = unchanged.map_or(now, |(_, since)| *since);
+            self.0.insert(name, (position, since));
+
+            if now.since(since) >= STALL_MS.max(elections_ms) {
+                node.health = Health::Stalled { member, may_need_snapshot: false };
+                // Without a quorum, no member's time towards a replacement runs.
+                node.unhealthy_since = Some(now);
+            }
+        }
+    }
+}
+
+/// The voters that name a leader although no quorum answers, if another voter has noticed the loss.
+/// Without such a witness, all members may just be busy with one large request.
+fn voters_with_unconfirmed_leader(
+    nodes: &BTreeMap<NodeName, ObservedNode>,
+    members: &ReadResult<MemberList>,
+) -> Vec<NodeName> {
+    let voters = nodes
+        .iter()
+        .filter(|(_, node)| matches!(node.health, Health::Answers { role: Role::Voter, .. }));
+    let (with_leader, witnesses): (Vec<_>, Vec<_>) =
+        voters.partition(|(_, node)| node.health.has_leader());
+
+    if witnesses.is_empty() || !matches!(members, ReadResult::Unknown(_)) {
+        return Vec::new();
+    }
+    with_leader.into_iter().map(|(name, _)| name.clone()).collect()
+}
+
+/// Whether a voter counts as healthy although no quorum confirms its leader. Only a later observation
+/// shows whether it has stalled, or is about to notice the loss.
+pub fn has_unconfirmed_leader(seen: &Observed) -> bool {
+    !voters_with_unconfirmed_leader(&seen.nodes, &seen.members).is_empty()
+}
+
 /// The nodes that count as healthy although another one is ahead, each with its applied index. Only
 /// a later observation shows whether they have stalled, or were asked a moment too early.
 pub fn lagging_nodes(seen: &Observed) -> BTreeSet<(NodeName, u64)> {
@@ -94,7 +171,7 @@ pub fn lagging_nodes(seen: &Observed) -> BTreeSet<(NodeName, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_cluster::{ClusterId, ObservedStore};
+    use quorate_cluster::{CallRefusal, ClusterId, DataOwner, ObservedStore, RefusalKind};
 
     use super::*;
 
@@ -141,6 +218,102 @@ mod tests {
             let member = MemberId(1);
             let expected = expected.map(|it| Health::Stalled { member, may_need_snapshot: it });
             assert_eq!(health, expected, "{what}");
+        }
+    }
+
+    /// An outage in which etcd1 names the leader etcd2, and etcd3 has none.
+    struct Outage {
+        history: UnconfirmedLeaders,
+        members: ReadResult<MemberList>,
+        statuses: BTreeMap<NodeName, Status>,
+        election_timeout_ms: Option<u64>,
+    }
+
+    impl Outage {
+        fn new() -> Outage {
+            let witness = Status { leader: None, ..status(3, 10) };
+            Outage {
+                history: UnconfirmedLeaders::default(),
+                members: ReadResult::Unknown("no quorum confirms the member list".to_owned()),
+                statuses: BTreeMap::from([
+                    ("etcd1".into(), status(1, 10)),
+                    ("etcd3".into(), witness),
+                ]),
+                election_timeout_ms: None,
+            }
+        }
+
+        fn status_of(&mut self, node: &str) -> &mut Status {
+            self.statuses.get_mut(&NodeName::from(node)).expect("the node answers")
+        }
+
+        /// Observes at this time, and returns the nodes that have stalled.
+        fn stalled_at(&mut self, ms: u64) -> Vec<String> {
+            let now = Timestamp(ms);
+            let nodes = self.statuses.iter().map(|(name, status)| {
+                let Status { cluster, member, role, leader, .. } = *status;
+                let has_leader = leader.is_some();
+                let health =
+                    Health::Answers { member, role, has_leader, caught_up: true, progress_at: now };
+                (
+                    name.clone(),
+                    ObservedNode::external(DataOwner { cluster, member, founding: None }, health),
+                )
+            });
+            let mut nodes = nodes.collect();
+
+            self.history.mark_stalled(
+                &mut nodes,
+                &self.members,
+                &self.statuses,
+                self.election_timeout_ms,
+                now,
+            );
+            let stalled = nodes.iter().filter(|(_, node)| node.health.is_stalled());
+            stalled.map(|(name, _)| name.to_string()).collect()
+        }
+    }
+
+    #[test]
+    fn a_voter_has_stalled_if_it_keeps_an_unconfirmed_leader_for_longer_than_an_election() {
+        for (election_timeout_ms, limit_ms) in
+            [(None, 4_000), (Some(100), 4_000), (Some(5_000), 15_000)]
+        {
+            let mut outage = Outage { election_timeout_ms, ..Outage::new() };
+            assert!(outage.stalled_at(0).is_empty());
+            assert!(outage.stalled_at(limit_ms - 1).is_empty(), "{election_timeout_ms:?}");
+            assert_eq!(outage.stalled_at(limit_ms), ["etcd1"], "{election_timeout_ms:?}");
+            assert_eq!(outage.stalled_at(600_000), ["etcd1"], "{election_timeout_ms:?}");
+
+            outage.status_of("etcd1").applied_index += 1;
+            assert!(outage.stalled_at(600_001).is_empty(), "its disk is back");
+        }
+    }
+
+    #[test]
+    fn an_unconfirmed_leader_is_no_stall_if_something_else_explains_it() {
+        type Change = fn(&mut Outage);
+        let explanations: [(&str, Change); 6] = [
+            ("a new term", |outage| outage.status_of("etcd1").raft_term += 1),
+            ("a new leader", |outage| outage.status_of("etcd1").leader = Some(MemberId(1))),
+            ("all are busy", |outage| outage.status_of("etcd3").leader = Some(MemberId(2))),
+            ("only a learner has noticed", |outage| outage.status_of("etcd3").role = Role::Learner),
+            ("the read is refused", |outage| {
+                let refusal = CallRefusal { kind: RefusalKind::NotRoot, answer: String::new() };
+                outage.members = ReadResult::Refused(refusal);
+            }),
+            ("the witness was away in between", |outage| {
+                let witness = outage.statuses.remove_entry(&NodeName::from("etcd3"));
+                outage.stalled_at(1_000);
+                outage.statuses.extend(witness);
+            }),
+        ];
+
+        for (what, change) in explanations {
+            let mut outage = Outage::new();
+            outage.stalled_at(0);
+            change(&mut outage);
+            assert!(outage.stalled_at(STALL_MS).is_empty(), "{what}");
         }
     }
 }

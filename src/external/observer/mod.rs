@@ -20,7 +20,7 @@ use quorate_io::clock::Clock;
 use quorate_plan::report::Facts;
 use quorate_plan::{Step, WaitReason, care};
 use quorate_reconcile::history::ObservationHistory;
-use quorate_reconcile::stalls::STALL_MS;
+use quorate_reconcile::stalls::{STALL_MS, has_unconfirmed_leader};
 
 use super::agents::{CarePage, OtherAgents, ThisHost};
 use super::examination::examiner_for;
@@ -194,10 +194,11 @@ impl Observer {
             tokio::time::sleep(SAMPLE_PAUSE).await;
             seen = self.observe().await;
             let has_stalled = seen.observed.nodes.values().any(|it| it.health.is_stalled());
-            if !self.samples.is_undecided()
-                || has_stalled
-                || Clock.steady_now().since(begun) > STALL_MS + 1_000
-            {
+            let looked_ms = Clock.steady_now().since(begun);
+            let may_lag =
+                self.samples.is_undecided() && !has_stalled && looked_ms <= STALL_MS + 1_000;
+            let may_hang = has_unconfirmed_leader(&seen.observed) && looked_ms < 2 * STALL_MS;
+            if !may_lag && !may_hang {
                 break;
             }
         }

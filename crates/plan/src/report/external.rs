@@ -95,9 +95,8 @@ impl ExternalFacts {
     }
 }
 
-const RULES: [fn(Situation<'_>) -> Vec<Problem>; 10] = [
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 9] = [
     care_agents::refusal,
-    removal::hung_majority,
     clusters,
     absent_members,
     slow_members,

@@ -1,11 +1,11 @@
 //! Decides whether a remedy may remove or replace a member (safety 14). A person who follows it gets none
 //! of the planner's checks from etcdctl, and a request for a replacement waits until it can be carried out.
 
-use quorate_cluster::{Health, Member, MemberId, NodeName, ReadResult, Role};
+use quorate_cluster::{Member, MemberId, NodeName};
 
 use super::external::Contact;
 use super::facts::Situation;
-use super::{Command, Problem, ProblemKind, Remedy};
+use super::{Command, Problem, Remedy};
 use crate::obstacle::comma_separated;
 use crate::view::ClusterView;
 
@@ -68,35 +68,4 @@ pub(super) fn may_be_lost(
     let is_silent = matches!(contact, Some(Contact::Silent(_)));
 
     is_stalled || is_silent && !facts.external.refusing.contains(node)
-}
-
-/// Names the external members that hang while no quorum answers. They look healthy, and the member that
-/// works does not, so a person would repair the wrong one.
-///
-/// etcd answers a Status call while its raft loop waits for the disk, with the leader of that time. A member
-/// whose loop runs gives its leader up within two election timeouts.
-pub(super) fn hung_majority(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
-    let voters = |with_leader: bool| -> Vec<&NodeName> {
-        let nodes = observed.nodes.iter().filter(|(_, node)| {
-            matches!(node.health, Health::Answers { role: Role::Voter, has_leader, .. } if has_leader == with_leader)
-        });
-        nodes.map(|(name, _)| name).collect()
-    };
-    let hung = voters(true);
-    let waiting = voters(false);
-
-    let is_unanswered = matches!(observed.members, ReadResult::Unknown(_));
-    if !is_unanswered || hung.is_empty() || waiting.is_empty() {
-        return Vec::new();
-    }
-
-    let hung = comma_separated(&hung);
-    let waiting = comma_separated(&waiting);
-    let cause = format!(
-        "no quorum confirms the leader that is still named by {hung}, as when a disk hangs; only {waiting} noticed the loss"
-    );
-    let fix = format!(
-        "look at the disks of {hung} with `iostat -x 1` and `dmesg`; the quorum returns when they work, so remove no member"
-    );
-    vec![Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(fix))]
 }

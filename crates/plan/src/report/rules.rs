@@ -137,10 +137,11 @@ fn outage(situation: Situation<'_>) -> Vec<Problem> {
         return Vec::new();
     }
     let problem = match &observed.members {
-        ReadResult::Known(_) if observed.is_stalled_below_quorum() => {
+        _ if observed.is_stalled_below_quorum() => {
             let stall = describe_stall(observed).unwrap_or_default();
             let cause = format!("no write is committed, because {stall}");
-            let fix = "repair their storage, and they go on by themselves";
+            let fix = "look at their disks with `iostat -x 1` and `dmesg`; they go on by themselves once \
+                the storage works, so do not replace them";
             Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(fix))
         }
         ReadResult::Unknown(_) if facts.is_waking && !observed.is_outage_lasting => {

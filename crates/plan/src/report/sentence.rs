@@ -121,11 +121,12 @@ fn describe_health(
     counts: &MemberCounts,
 ) -> String {
     let (name, voters) = (&wanted.name, describe_voters(counts));
-    if let Some(stall) = describe_stall(observed).filter(|_| observed.members.known().is_some()) {
+    let stall = describe_stall(observed);
+    if let Some(stall) = stall.as_ref().filter(|_| observed.is_stalled_below_quorum()) {
+        return format!("{name} commits no write, because {stall}: {voters}.");
+    }
+    if let Some(stall) = stall.filter(|_| observed.members.known().is_some()) {
         return match health {
-            _ if observed.is_stalled_below_quorum() => {
-                format!("{name} commits no write, because {stall}: {voters}.")
-            }
             ClusterHealth::Degraded => {
                 format!("{name} serves, but needs a person, and {stall}: {voters}.")
             }

@@ -1,8 +1,8 @@
 //! Members that answer and store nothing, and the proofs that find them (safety 7, 11, 14).
 
-use quorate_cluster::{Health, MemberId, Role, Timestamp};
+use quorate_cluster::{Health, MemberId, ReadResult, Role, Timestamp};
 use quorate_plan::proof::{discount_unproven, members_to_prove};
-use quorate_plan::report::{ClusterHealth, Facts, Report};
+use quorate_plan::report::{ClusterHealth, Facts, ProblemKind, Report};
 
 use super::paper::{NOW, Paper, ago};
 
@@ -65,6 +65,29 @@ fn stalls_that_cost_the_quorum_are_reported_as_that() {
         paper.says(),
         "wait for n2 to write to its log again; without it, there is no quorum"
     );
+}
+
+#[test]
+fn while_no_quorum_answers_stalls_are_the_cause_if_the_others_are_too_few() {
+    for (size, stalled, is_cause) in
+        [(3, 1, false), (3, 2, true), (4, 2, true), (5, 2, false), (5, 3, true)]
+    {
+        let mut paper = Paper::well(size);
+        paper.seen.members = ReadResult::Unknown("no quorum confirms the member list".to_owned());
+        paper.seen.is_outage_lasting = true;
+        for node in paper.seen.nodes.values_mut() {
+            let Health::Answers { has_leader, .. } = &mut node.health else { unreachable!() };
+            *has_leader = false;
+        }
+        for member in 1..=stalled {
+            stalls(&mut paper, member, NOW);
+        }
+
+        let Report { problems, sentence, has_quorum, .. } = report(&paper);
+        let expected = if is_cause { ProblemKind::MembersStalled } else { ProblemKind::QuorumLost };
+        assert_eq!((problems[0].kind, has_quorum), (expected, Some(false)), "{stalled} of {size}");
+        assert_eq!(sentence.contains("commits no write, because n1, n2"), is_cause, "{sentence}");
+    }
 }
 
 #[test]
