@@ -110,6 +110,8 @@ pub enum Obstacle {
         is_slow_start: bool,
         /// Whether the nodes that are left seem too few for a quorum, even if all of them answer.
         lacks_data: bool,
+        /// Whether so many members have stalled that the others are too few for a quorum.
+        waits_for_disks: bool,
     },
     /// The reconciler cannot connect to the members of these nodes, which their platform sees working.
     MembersUnreachable(Vec<NodeName>),

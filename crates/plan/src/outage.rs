@@ -157,10 +157,6 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
         let what = WaitReason::Unknown(format!("the member list: {why_unknown}"));
         return Step::Wait { what, since: None };
     }
-    // Stalled members have their data, and the quorum returns with their disks.
-    if observed.is_stalled_below_quorum() {
-        return Step::Wait { what: WaitReason::Quorum(facts), since: None };
-    }
     let silent =
         known.iter().filter(|(_, n)| n.health == Health::Silent && n.unreachable_since.is_none());
     let silent: Vec<_> = silent.map(|(name, _)| (*name).clone()).collect();
@@ -209,6 +205,7 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
             left: left.map(|(name, _)| (*name).clone()).collect(),
             is_slow_start: slow_starter(observed).is_some(),
             lacks_data,
+            waits_for_disks: observed.is_stalled_below_quorum(),
         }
     };
     Step::Blocked { why }

@@ -8,6 +8,7 @@ use super::{Command, Platform, Problem, ProblemKind, Remedy};
 use crate::obstacle::{Loss, Obstacle, comma_separated};
 
 const ALLOW_OPERATOR: &str = "nothing is stopped or replaced for that; let the operator's pods reach the members in all network policies and firewalls";
+pub(super) const REPAIR_STORAGE: &str = "look at the disks of the stalled members with `iostat -x 1` and `dmesg`; they go on by themselves once the storage works, so do not replace them";
 
 /// Defines [`Obstacle::ALL_REASONS`] and [`Obstacle::kind`] from the names of all variants, each of
 /// which is a [`ProblemKind`] too. The `match` does not compile if one is missing.
@@ -186,6 +187,7 @@ impl Obstacle {
                 }
                 remedies
             }
+            Obstacle::QuorumLost { waits_for_disks: true, .. } => vec![Remedy::say(REPAIR_STORAGE)],
             // A member that has had no quorum since its start is silent too, and a kill would not help it.
             Obstacle::QuorumLost { lacks_data: true, silent, .. } => {
                 let mut remedies = vec![Remedy::BringBackData];

@@ -9,6 +9,7 @@ use quorate_cluster::tls::{TlsFault, TlsFaultKind, TlsStatus};
 use quorate_cluster::{CallRefusal, CompactWhenFull, NodeName, ReadResult, RefusalKind, quorum};
 
 use super::facts::Situation;
+use super::obstacles::REPAIR_STORAGE;
 use super::sentence::describe_stall;
 use super::store::Settings;
 use super::{Command, NodeHealth, Platform, Problem, ProblemKind, Reconciler, Remedy, Severity};
@@ -25,7 +26,8 @@ const MISSING_VOTER_MINUTES: u64 = 10;
 const MAX_NAMED_CERTIFICATES: usize = 5;
 
 /// Among problems of the same severity, those of an earlier rule come first.
-const RULES: [fn(Situation<'_>) -> Vec<Problem>; 16] = [
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 17] = [
+    stalled_members,
     obstacle,
     outage,
     refused_specs,
@@ -73,6 +75,7 @@ pub(super) fn link_consequences(situation: Situation<'_>, problems: &mut [Proble
     let obstacle = find(&|it| it.kind.is_obstacle());
     let expired = find(&|it| it.kind == Kind::Certificates && it.severity == Severity::Critical);
     let certificates = expired.or(find(&|it| it.kind == Kind::CertificatesUnusable));
+    let stall = find(&|problem| problem.kind == Kind::MembersStalled);
     let backups = find(&|it| it.kind == Kind::BackupFailing);
     // The backup job of processes runs only with their reconciler.
     let is_on_pods = matches!(situation.facts.platform, Platform::Kubernetes(_));
@@ -84,7 +87,8 @@ pub(super) fn link_consequences(situation: Situation<'_>, problems: &mut [Proble
     for problem in problems {
         problem.caused_by = problem.caused_by.or(match problem.kind {
             Kind::ReadRefused if is_tls_refused => certificates,
-            Kind::QuorumLost | Kind::CertificatesUnusable => expired,
+            Kind::QuorumLost => stall.or(expired),
+            Kind::CertificatesUnusable => expired,
             Kind::NoQuorum => obstacle.or(expired),
             Kind::BackupRequired => backups,
             Kind::BackupFailing => no_job.or(outage).or(expired),
@@ -130,20 +134,24 @@ fn obstacle(Situation { wanted, observed, step, facts }: Situation<'_>) -> Vec<P
     vec![problem]
 }
 
-/// No quorum answers or commits, and the planner has not given up on it.
+/// So many members have stalled that no write is committed.
+fn stalled_members(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let stall = describe_stall(observed).filter(|_| observed.is_stalled_below_quorum());
+    let problem = stall.map(|stall| {
+        let cause = format!("no write is committed, because {stall}");
+        Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(REPAIR_STORAGE))
+    });
+    problem.into_iter().collect()
+}
+
+/// No quorum answers, and the planner has not given up on it.
 fn outage(situation: Situation<'_>) -> Vec<Problem> {
     let Situation { observed, step, facts, .. } = situation;
-    if matches!(step, Step::Blocked { why } if why.kind().is_outage()) {
+    let is_given_up = matches!(step, Step::Blocked { why } if why.kind().is_outage());
+    if is_given_up || observed.is_stalled_below_quorum() {
         return Vec::new();
     }
     let problem = match &observed.members {
-        _ if observed.is_stalled_below_quorum() => {
-            let stall = describe_stall(observed).unwrap_or_default();
-            let cause = format!("no write is committed, because {stall}");
-            let fix = "look at their disks with `iostat -x 1` and `dmesg`; they go on by themselves once \
-                the storage works, so do not replace them";
-            Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(fix))
-        }
         ReadResult::Unknown(_) if facts.is_waking && !observed.is_outage_lasting => {
             Problem::new(ProblemKind::NoQuorum, "the members are starting after the hibernation")
                 .with_severity(Severity::Warning)

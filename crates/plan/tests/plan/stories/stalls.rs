@@ -87,6 +87,10 @@ fn while_no_quorum_answers_stalls_are_the_cause_if_the_others_are_too_few() {
         let expected = if is_cause { ProblemKind::MembersStalled } else { ProblemKind::QuorumLost };
         assert_eq!((problems[0].kind, has_quorum), (expected, Some(false)), "{stalled} of {size}");
         assert_eq!(sentence.contains("commits no write, because n1, n2"), is_cause, "{sentence}");
+
+        let lost = problems.iter().find(|problem| problem.kind == ProblemKind::QuorumLost).unwrap();
+        assert_eq!(lost.caused_by, is_cause.then_some(ProblemKind::MembersStalled));
+        assert_eq!(paper.says().contains("`iostat -x 1`"), is_cause, "{}", paper.says());
     }
 }
 
