@@ -115,7 +115,8 @@ impl Observed {
     }
 
     /// Whether members have stalled, and the voters that work are no quorum. Reads may then still
-    /// succeed, but nothing is committed. If no quorum answers, any node that has not stalled may work.
+    /// succeed, but nothing is committed. Without a member list, each node counts as a voter, and as
+    /// working unless it has stalled.
     pub fn is_stalled_below_quorum(&self) -> bool {
         let stalled = self.nodes.values().filter(|node| node.health.is_stalled()).count();
         let list = match &self.members {

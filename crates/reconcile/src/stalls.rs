@@ -6,8 +6,8 @@
 //! | Its status says that its disk has stalled | The embedded engine |
 //! | It keeps naming a leader that no quorum confirms, while another voter has none | An upstream etcd, if the disks of most members hang |
 //!
-//! A member is compared with the others and not with a deadline, so disks that are slow together
-//! are no stall.
+//! A member is compared with the others and not with a deadline, so it is no stall if the disks of
+//! all members are slow together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub const STALL_MS: u64 = 4_000;
 /// A member that is further behind may be waiting for a snapshot. etcd keeps 5,000 entries for its
 /// followers, and the embedded engine fewer if they are large.
 const MAX_LAG_ENTRIES: u64 = 1_000;
-/// A member whose raft loop runs gives its leader up within two election timeouts.
+/// A member whose raft loop runs gives its leader up within two election timeouts. The third is a margin.
 const ELECTIONS_TO_GIVE_UP: u64 = 3;
 
 /// What is remembered of the members that run. If it is lost, a stall is found again.
