@@ -217,8 +217,12 @@ torture-nodes: prepare
 torture-hosts: prepare
 	QUORATE_ROUNDS=$(ROUNDS) $(nextest) $(programs) --profile torture --run-ignored all -E 'binary(hosts)'
 
+# With `--stress-count`, nextest 0.9.132 exits with the result of the last repeat, which hides earlier failures.
 torture-scenarios: prepare
-	$(nextest) $(programs) --profile torture --run-ignored all -E 'binary(scenarios)' --stress-count $(REPEATS)
+	@[ "$(REPEATS)" -ge 1 ] 2>/dev/null || { echo "error: REPEATS has to be a number, 1 or more" >&2; exit 2; }
+	@result=0; for repeat in $$(seq $(REPEATS)); do echo "repeat $$repeat of $(REPEATS)"; \
+		$(nextest) $(programs) --profile torture --run-ignored all -E 'binary(scenarios)' || result=1; \
+	done; exit $$result
 
 upgrade: prepare
 	@sh scripts/list-skips.sh sh scripts/upgrade.sh $(FORMER) $(TOO_OLD)
