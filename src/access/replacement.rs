@@ -175,10 +175,17 @@ async fn wait_for_replacement(
     old_member: Option<MemberId>,
 ) -> Result<()> {
     let (mut observer, mut reached_stages) = (Observer::open(&home.files, &home.record)?, 0);
+    let mut is_request_read = false;
     loop {
         // `up` may be blocked because it has replaced members of this node too often. The request
         // ends that, so an error counts only after `up` has read the request.
-        let is_request_read = !home.files.pending_replace_requests()?.contains_key(node);
+        if !is_request_read && !home.files.pending_replace_requests()?.contains_key(node) {
+            // The request is in the record by now, but an agent's page shows it only after the next
+            // observation. A new observer reads the record.
+            observer = Observer::open(&home.files, &home.record)?;
+            is_request_read = true;
+        }
+
         let state = observer.observe().await?;
         let state = observer.confirm(state).await?;
         let platform = state.platform(&home.files);
