@@ -80,7 +80,7 @@ pub(crate) trait Site {
     /// Runs a script in the person's terminal.
     fn terminal(&self, script: &str) -> Ran;
 
-    /// Starts a cluster, and waits for the reconciler. Until that runs, each remedy begins with its start.
+    /// Starts a cluster, and waits for the reconciler. Otherwise the status would first say to start one.
     fn start(&self, spec: &Spec, fields: &[&str]) {
         self.start_with(spec, fields, &[]);
         self.wait_until("the reconciler", &|report| report.up.is_some());
