@@ -17,9 +17,12 @@ async fn agreeing_on_nothing_is_an_entry_of_the_log_and_no_revision() {
     let client = Client::new(PATIENCE);
     let all = ["http://127.0.0.1:1".to_owned(), etcd.client(0)];
     let before = until(async || client.status(&all[1]).await, |_| true).await;
+
     client.commit_empty_entry(&all).await.unwrap();
+
+    // etcd answers while it applies the entry, so only the commit index is sure to count it by then.
     let after = client.status(&all[1]).await.unwrap();
-    assert!(after.applied_index > before.applied_index, "{after:?}");
+    assert!(after.raft_index > before.raft_index, "{after:?}");
     assert_eq!(after.revision, before.revision);
 }
 
