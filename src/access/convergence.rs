@@ -106,9 +106,8 @@ impl ResourceReport {
 fn is_behind_file(up: &UpState) -> bool {
     let (Some(seen), Some(path)) = (&up.file_digest, &up.invocation.file) else { return false };
 
-    // A pipe cannot be read again, and `up` itself reports a file that is gone.
-    path.is_file()
-        && cluster_file::read_file(path).is_ok_and(|bytes| cluster_file::digest(&bytes) != *seen)
+    // `up` itself reports a file that cannot be read.
+    cluster_file::read_digest(path).is_some_and(|digest| digest != *seen)
 }
 
 /// An agent that does not answer is a problem of its own.

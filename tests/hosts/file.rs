@@ -11,11 +11,13 @@ use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
+use crate::host::Host;
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 use crate::remedies::Site;
 
 on_both_engines![
     a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never,
+    a_file_that_is_read_late_undoes_no_apply_but_corrects_its_own_vote,
     #[ignore = "for `make torture`"]
     the_old_file_of_a_restored_image_has_no_vote,
     #[ignore = "for `make torture`"]
@@ -67,6 +69,46 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine
         lab.edit_as_told("SpecRefused", &lab.yaml());
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();
+    });
+}
+
+fn a_file_that_is_read_late_undoes_no_apply_but_corrects_its_own_vote(engine: Engine) {
+    in_lab(engine, |lab| {
+        lab.found();
+        let [leader, second, slow] = lab.leader_first();
+        // These specs restart no member, so each is in force at once.
+        let [early, applied, elected, corrected] =
+            [11, 12, 13, 14].map(|count| format!("maxReplacementsPerDay: {count}"));
+        let file_with = |line: &str| {
+            lab.edit(|spec| spec.remediation = vec![line.to_owned()]);
+            lab.yaml()
+        };
+        let state_of_slow_file = |line: &str| {
+            let status = slow.reports(line, |status| {
+                status.problem("FileDiffers", &slow.name).to_string().contains(line)
+            });
+            status.host(&slow.name)["file"].clone()
+        };
+
+        slow.agent().signal(Signal::STOP);
+        slow.write_file(&file_with(&early));
+        leader.quorate_on("apply", &file_with(&applied)).ok();
+        slow.agent().signal(Signal::CONT);
+        assert_eq!(state_of_slow_file(&early), "differs");
+
+        slow.write_file(&file_with(&elected));
+        assert_eq!(state_of_slow_file(&elected), "proposed");
+
+        slow.agent().signal(Signal::STOP);
+        slow.write_file(&file_with(&corrected));
+        leader.write_file(&file_with(&elected));
+        second.write_file(&file_with(&elected));
+        second.reports("the elected spec", |status| {
+            let has_edit = |host: &&Host| status.host(&host.name)["file"] == "in-force";
+            [leader, second].iter().all(has_edit)
+        });
+        slow.agent().signal(Signal::CONT);
+        assert_eq!(state_of_slow_file(&corrected), "proposed");
     });
 }
 

@@ -27,7 +27,8 @@ use super::observe::takeover::LeaderWatch;
 use super::pages::page::{AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT, UnansweredPort};
 use super::pages::server::HostServer;
 use super::services::Services;
-use super::spec::{HostSpec, Proposal};
+use super::spec::{HostSpec, NumberedSpec};
+use super::vote::CheckedFile;
 use crate::machine::nodes::{Engine, LocalNodes, change_trial};
 
 /// How often `host.json` is written at most while only log indexes change and a quorum answers.
@@ -40,6 +41,8 @@ pub struct AgentOptions {
     pub engine: Engine,
     /// The user that the nodes are to run as; `None` if each keeps the one that it has.
     pub member_user: Option<User>,
+    /// The host's cluster file, as the user wrote its path.
+    pub file: PathBuf,
     /// Where the host records, outside of the home, that it has had a home.
     pub mark: Mark,
     /// The file with the cluster's own CA.
@@ -59,6 +62,8 @@ pub struct HostAgent {
     pub(super) short_logs: ShortLogs,
     /// The error of the host's cluster file.
     pub(super) file_problem: Option<String>,
+    /// The spec that was in force when [`Self::date_file`] last looked.
+    pub(super) spec_at_dating: Option<NumberedSpec>,
     pub(super) started_at: Timestamp,
     pub(super) adoption_check: Option<AdoptionCheck>,
     /// What the agent has done besides the planner's steps, until it is printed.
@@ -91,19 +96,19 @@ pub struct HostAgent {
 }
 
 impl HostAgent {
-    /// Opens a locked home. `file` is the spec in the host's cluster file, or its error. A new home
-    /// needs a valid file.
+    /// Opens a locked home. `file` is the content of the host's cluster file, or its error. A new
+    /// home needs a valid file.
     ///
     /// # Errors
     ///
     /// A file of the home cannot be read or written.
     pub fn open(
         home: ClusterHome,
-        file: Result<HostSpec, String>,
+        file: Result<CheckedFile, String>,
         options: AgentOptions,
     ) -> Result<HostAgent, HostError> {
         if let (None, Ok(file)) = (HostFile::read(&home)?, &file) {
-            HostFile::new(file)?.write(&home)?;
+            HostFile::new(&file.spec)?.write(&home)?;
         }
         let observer = HostObserver::open(home.clone())?;
         let wanted = &observer.spec().wanted;
@@ -122,6 +127,7 @@ impl HostAgent {
             stored_host: observer.host.clone(),
             stored_record: recorded.unwrap_or(new_record),
             host_stored_at: Timestamp::default(),
+            spec_at_dating: observer.host.spec.clone(),
             observer,
             local,
             options,
@@ -177,18 +183,6 @@ impl HostAgent {
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
         Err(HostError::Refused(format!("{node} still runs")))
-    }
-
-    /// Takes the present content of the host's cluster file, or its error. A changed spec is a vote
-    /// for the successor of the spec in force (safety 33).
-    pub fn set_file(&mut self, file: Result<HostSpec, String>) {
-        let host = &mut self.observer.host;
-        self.file_problem = file.as_ref().err().cloned();
-        if let Some(HostSpec { text, .. }) = file.ok().filter(|spec| spec.text != host.file.text) {
-            host.file =
-                Proposal { text, against: host.spec.as_ref().map(|in_force| in_force.number) };
-        }
-        self.publish_page();
     }
 
     /// Takes the observation of the last turn.
@@ -283,6 +277,8 @@ impl HostAgent {
     ///
     /// A file cannot be written; it then has its previous content.
     pub fn persist(&mut self) -> Result<(), HostError> {
+        self.date_file();
+
         let HostObserver { home, host, record, .. } = &self.observer;
         let mut file = self.stored_record.clone();
         file.record = record.clone();

@@ -34,6 +34,10 @@ pub(crate) struct HostFile {
     pub(super) spec: Option<NumberedSpec>,
     /// The last valid content of the host's cluster file.
     pub(super) file: Proposal,
+    /// The digest of what the cluster file held when the spec came into force here, until the agent next
+    /// takes the file. That content is no vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) older_file: Option<String>,
     pub(super) members: KnownMembers,
     /// The description of a member that no agent runs, and that answered at an address of the spec
     /// when the cluster was to be founded. It is persisted, so that no empty cluster takes its
@@ -59,6 +63,7 @@ impl HostFile {
             host_id: HostId(getrandom::u64()?),
             spec: None,
             file: Proposal { text: file.text.clone(), against: None },
+            older_file: None,
             members: KnownMembers::new(),
             unmanaged_member: None,
             recoveries: Vec::new(),

@@ -34,6 +34,7 @@ mod spec;
 mod tls;
 mod turn;
 mod user_change;
+mod vote;
 
 use std::path::PathBuf;
 
@@ -52,6 +53,7 @@ use quorate_home::HomeError;
 pub(crate) use recovery::BackupReach;
 pub use recovery::{RecoveryAction, RecoveryOptions, RecoveryRequest};
 pub use spec::HostSpec;
+pub use vote::CheckedFile;
 
 use crate::machine::nodes::LocalError;
 

@@ -17,7 +17,7 @@ use quorate_plan::Step;
 use quorate_reconcile::{Turn, take_turn};
 
 use super::checks::{FileUse, check_file, is_unused};
-use super::{AgentOptions, HostAgent, Mark};
+use super::{AgentOptions, CheckedFile, HostAgent, Mark};
 use crate::machine::checks;
 use crate::machine::nodes::stop::{nodes_in_stop_order, stop_nodes};
 
@@ -113,11 +113,13 @@ async fn open<'a>(
 
     let problem = spec.as_ref().err().cloned();
     let ca_file = shared_ca_path(&canonical_file_path(file), &name);
+    let digest = cluster_file::digest(&bytes);
+    let checked = spec.map(|spec| CheckedFile { spec, digest });
     let mut run =
         Run::new(&name, &home, engine.upstream_path(), Some((file, bytes)), metrics_address, emit)?;
-    let options =
-        AgentOptions { engine, member_user, mark, ca_file, trusts_data, metrics: run.metrics() };
-    let agent = HostAgent::open(home.clone(), spec, options)?;
+    let (file, metrics) = (file.to_owned(), run.metrics());
+    let options = AgentOptions { engine, member_user, file, mark, ca_file, trusts_data, metrics };
+    let agent = HostAgent::open(home.clone(), checked, options)?;
     (run.emit)(Event::Started(&agent.observer().spec().wanted));
     run.set_file_problem(problem);
 
@@ -146,7 +148,7 @@ struct Host {
 }
 
 impl Agent for Host {
-    // The file then votes against the newest spec.
+    // The file is then checked against the newest spec.
     const READS_FILE_AFTER_TURN: bool = true;
 
     async fn accept_file(
@@ -156,6 +158,7 @@ impl Agent for Host {
         bytes: Vec<u8>,
     ) -> Result<Option<End>, RunError> {
         let file = (path, FileUse::Followed);
+        let digest = cluster_file::digest(&bytes);
         let observer = self.agent.observer();
         let found = &mut |finding| (run.emit)(Event::Finding(finding));
         let spec =
@@ -166,7 +169,7 @@ impl Agent for Host {
         if spec.wanted.name != observer.spec().wanted.name {
             return Ok(Some(End::Renamed));
         }
-        self.agent.set_file(Ok(spec));
+        self.agent.set_file(Ok(CheckedFile { spec, digest }));
         Ok(None)
     }
 

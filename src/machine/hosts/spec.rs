@@ -240,8 +240,8 @@ impl SpecNumber {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(super) text: String,
-    /// The spec that was in force when this one was written; `None` for the file with which the
-    /// host was set up.
+    /// The spec that was in force when this one was written; `None` if that is not known, as for
+    /// the file with which the host was set up.
     pub(super) against: Option<SpecNumber>,
 }
 

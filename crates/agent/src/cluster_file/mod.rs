@@ -52,6 +52,18 @@ pub fn digest(content: &[u8]) -> String {
     Sha1::digest(content).iter().fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"))
 }
 
+/// Whether a cluster file can be read more than once. A pipe, as in `up -f <(make-spec)`, cannot.
+fn is_rereadable(path: &Path) -> bool {
+    let is_special = std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+    !is_special && path != Path::new("-")
+}
+
+/// The [`digest`] of what a cluster file holds now; `None` if it cannot be read, or not a second time.
+pub fn read_digest(path: &Path) -> Option<String> {
+    let bytes = is_rereadable(path).then(|| read_bytes(path))?.ok()?;
+    Some(digest(&bytes))
+}
+
 /// The absolute path of a file, so that paths which were given in different directories can be
 /// compared. Symbolic links in the path of its directory are resolved. If the file itself is a
 /// symbolic link, the path of the link is returned, because the link may later point to a newer

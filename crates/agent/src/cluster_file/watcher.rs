@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::Timestamp;
 
 use crate::BadInput;
-use crate::cluster_file::read_file;
+use crate::cluster_file::{is_rereadable, read_file};
 
 /// A change is reported once the file has stayed the same for this time, in milliseconds. Before
 /// that, an editor may still be writing the file, and the first half of a node list can be valid
@@ -32,7 +32,6 @@ pub(crate) struct ClusterFileWatcher {
     reported: Result<Vec<u8>, String>,
     /// A new content or read error that is not reported yet, and when it was first found.
     unreported: Option<(Result<Vec<u8>, String>, Timestamp)>,
-    /// Whether the file can be read more than once. A pipe, as in `up -f <(make-spec)`, cannot.
     is_rereadable: bool,
 }
 
@@ -40,13 +39,11 @@ impl ClusterFileWatcher {
     /// Watches the file with this path. `bytes` is its present content, which `up` has already
     /// read.
     pub(crate) fn new(path: &Path, bytes: Vec<u8>) -> Self {
-        let is_special = std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
-        let is_rereadable = !is_special && path != Path::new("-");
         ClusterFileWatcher {
             path: path.to_owned(),
             reported: Ok(bytes),
             unreported: None,
-            is_rereadable,
+            is_rereadable: is_rereadable(path),
         }
     }
 
