@@ -172,13 +172,12 @@ impl LocalNodes {
         ))
     }
 
-    /// Carries out a request of `quorate recover`, and returns whether there was one. `seen` has just
-    /// been observed, and `report` is told what is being done.
+    /// Carries out a request of `quorate recover`, and returns whether there was one. `report` is
+    /// told what is being done.
     pub(crate) async fn take_up_recovery(
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
-        seen: &Observed,
         report: &mut dyn FnMut(&str),
     ) -> Result<bool, LocalError> {
         let founding = self.read_record_file(wanted)?.record.founding.map(|founding| founding.id);
@@ -187,7 +186,7 @@ impl LocalNodes {
             return Ok(false);
         }
 
-        if let Err(error) = self.recover(spec, wanted, seen, &request, report).await {
+        if let Err(error) = self.recover(spec, wanted, &request, report).await {
             let why = error.to_string();
             report(&format!("no recovery: {why}"));
             LocalRecoveryRequest { refusal: Some(why), ..request }.write(&self.home)?;
@@ -339,11 +338,12 @@ impl LocalNodes {
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
-        seen: &Observed,
         LocalRecoveryRequest { process, choice, .. }: &LocalRecoveryRequest,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
-        let remains = self.remains_of(wanted, seen).await?;
+        // The turn's observation can be older than the request, and lack what the person has seen.
+        let seen = self.read_observation(wanted).await?;
+        let remains = self.remains_of(wanted, &seen).await?;
         let origin = remains.check(spec, choice).map_err(LocalError::Restore)?;
 
         // The new cluster is founded only once the data of every node is set aside.

@@ -262,7 +262,7 @@ impl Security for LocalTurn<'_> {
 }
 
 impl Recovery for LocalTurn<'_> {
-    async fn recover(&mut self, seen: &Observed, _: &Step) -> Result<bool, LocalError> {
-        self.local.take_up_recovery(self.spec, self.wanted, seen, self.print).await
+    async fn recover(&mut self, _: &Observed, _: &Step) -> Result<bool, LocalError> {
+        self.local.take_up_recovery(self.spec, self.wanted, self.print).await
     }
 }

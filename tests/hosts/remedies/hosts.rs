@@ -1,12 +1,15 @@
 //! The problems that only hosts have, or that are provoked differently there than on one machine.
 
+use std::thread;
+
 use quorate_testkit::distance::Distance;
 use quorate_testkit::member::Engine;
+use quorate_testkit::process::Signal;
 
 use super::Site;
 use crate::apart::in_lab;
 use crate::host::{Host, address_of};
-use crate::lab::{Lab, nodes};
+use crate::lab::{Lab, nodes, require, wait_for};
 use crate::recovery::put;
 
 #[test]
@@ -69,10 +72,21 @@ fn hosts_that_have_missed_a_recovery_join_it() {
         cut_off.isolate();
         put(here, "behind");
         cut_off.quorate(&["recover", "-y", "--from", "etcd3", "--lost", "etcd1,etcd2"]).ok();
+
+        // While a host is silent, an agent spends most of its time in an observation. This one ends only
+        // after the request was made.
+        other.agent().signal(Signal::STOP);
         cut_off.open_firewall();
 
         lab.answer_as_told("RecoveredElsewhere", "y");
-        other.quorate(&["recover", "-y", "--join", "etcd3"]).ok();
+        let (slow_agent, request) = (other.agent(), other.home().join("recover.json"));
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                wait_for("the request", || require(request.exists(), "none yet"));
+                slow_agent.signal(Signal::CONT);
+            });
+            other.quorate(&["recover", "-y", "--join", "etcd3"]).ok();
+        });
 
         let recovered = cut_off.is_healthy().json["clusterId"].clone();
         assert_eq!(here.is_healthy().json["clusterId"], recovered);

@@ -116,8 +116,7 @@ impl HostAgent {
             request.filter(|request| Some(request.founding) == own && request.refusal.is_none());
 
         let cluster = match (request, &observation.rejoin) {
-            (Some(request), _) => match Box::pin(self.prepare_request(observation, &request)).await
-            {
+            (Some(request), _) => match Box::pin(self.prepare_request(&request)).await {
                 Ok(cluster) => cluster,
                 Err(error) => {
                     self.delete_recovery_drafts();
@@ -148,9 +147,10 @@ impl HostAgent {
     /// Checks a request and stops this host's nodes. Returns the cluster to move into.
     async fn prepare_request(
         &mut self,
-        observation: &HostObservation,
         request: &RecoveryRequest,
     ) -> Result<RecoveredCluster, HostError> {
+        // The turn's observation can be older than the request, and lack what the person has seen.
+        let observation = &self.observe_hosts().await?;
         let survey = &observation.survey;
         let place_of = |node: &NodeName| {
             let unknown = || HostError::Refused(format!("there is no node {node}"));
