@@ -18,11 +18,13 @@ use super::{
 use crate::machine::checks;
 use crate::machine::hosts::checks::{FileUse, check_file};
 use crate::machine::hosts::private_keys::find_private_keys;
-use crate::machine::hosts::{HostObservation, HostObserver, HostSpec};
+use crate::machine::hosts::{HostObservation, HostObserver, HostSpec, SpecRequest};
 
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
 /// takes over from a lead agent that is down.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the other agents may take to copy a spec that most have stored. It is two slow turns.
+const LATE_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two observations.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the release of one member may take before the command stops waiting.
@@ -125,36 +127,33 @@ impl Agents {
         }
     }
 
-    /// Asks the agents for the spec, and returns when most of them have stored it.
+    /// Asks the agents for the spec, and returns when most of them have stored it. No cluster file that
+    /// was saved before is a vote any more, even if the spec was in force already (safety 33).
     pub(crate) async fn apply(&mut self, change: Change) -> Result<()> {
         let (Change { spec, observation, .. }, status) = (change, self.status_command());
         let Some(observation) = observation else {
             bail!("no quorum answers, so nothing was applied")
         };
+
+        let mut request = self.send_request(&spec, &observation).await?;
         let (previous, observer) = (self.0.spec().text.clone(), &mut self.0);
-        if previous != spec.text {
-            if !does_own_agent_answer(observer, &observation) {
-                // An observer of its own asks again, so that the request stays one against the spec
-                // that the caller has checked.
-                let mut second = Box::new(HostObserver::open(observer.home().clone())?);
-                let observation = Box::pin(second.observe_patiently()).await?;
-                if !does_own_agent_answer(&second, &observation) {
-                    bail!(
-                        "nothing was applied: run this on a host of the cluster whose agent is running"
-                    );
-                }
-            }
-            observer.request_spec(&spec, ProcessRef::current()?)?;
-        }
         let adopted = async {
             loop {
                 let observation = observer.observe_and_confirm().await?;
                 let in_force = &observer.spec().text;
-                if *in_force == spec.text && observation.is_spec_committed {
-                    return Ok(());
-                }
                 if *in_force != spec.text && *in_force != previous {
-                    bail!("another spec has come into force meanwhile; look at: {status}");
+                    bail!(
+                        "another spec has come into force meanwhile; look at `{status}`, and apply \
+                         yours again if you still want it"
+                    );
+                }
+
+                let is_granted = match &mut request {
+                    Some(request) => request.follow(observer)?,
+                    None => true,
+                };
+                if is_granted && observation.is_spec_committed {
+                    return Ok(observation);
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -164,7 +163,63 @@ impl Agents {
                 "the agents of most voters have not confirmed the spec in time; look at: {status}"
             );
         };
-        result
+
+        self.wait_for_late_agents(result?).await;
+        Ok(())
+    }
+
+    /// `None` if the spec is in force already, and the agents cannot be asked to confirm it.
+    async fn send_request(
+        &self,
+        spec: &HostSpec,
+        observation: &HostObservation,
+    ) -> Result<Option<SpecRequest>> {
+        let is_new = spec.text != self.0.spec().text;
+        let obstacle = if !self.does_own_agent_answer(observation).await? {
+            if is_new {
+                bail!(
+                    "nothing was applied: run this on a host of the cluster whose agent is running"
+                );
+            }
+            "this host's agent does not answer"
+        } else if !is_new && !observation.do_agents_run_this_release() {
+            "the agents run another release than this command"
+        } else {
+            return Ok(Some(SpecRequest::send(&self.0, spec, ProcessRef::current()?)?));
+        };
+
+        show_finding(Finding::Note(format!(
+            "{obstacle}, so cluster files that were edited on the hosts can still change the spec"
+        )));
+        Ok(None)
+    }
+
+    async fn does_own_agent_answer(&self, observation: &HostObservation) -> Result<bool> {
+        let answers = |observer: &HostObserver, observation: &HostObservation| {
+            observer.host_views(observation).iter().any(|host| host.this_host && host.answers)
+        };
+        if answers(&self.0, observation) {
+            return Ok(true);
+        }
+
+        // An observer of its own asks again, so that the request stays one against the spec that the
+        // caller has checked.
+        let mut second = Box::new(HostObserver::open(self.0.home().clone())?);
+        let observation = Box::pin(second.observe_patiently()).await?;
+        Ok(answers(&second, &observation))
+    }
+
+    /// A file is no vote if it is saved before its agent knows the spec, and a person may save it as soon
+    /// as the command returns. The spec is in force however this ends.
+    async fn wait_for_late_agents(&mut self, mut observation: HostObservation) {
+        let known_to_all = async {
+            while self.0.is_spec_still_spreading(&observation) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let Ok(next) = self.0.observe().await else { return };
+                observation = next;
+            }
+        };
+        let _ = tokio::time::timeout(LATE_AGENT_TIMEOUT, Box::pin(known_to_all)).await;
     }
 
     /// Returns when systemd runs all members.
@@ -210,8 +265,4 @@ impl Agents {
     pub(crate) fn find_private_keys(&self) -> Vec<PathBuf> {
         find_private_keys(self.0.home(), self.0.spec()).into_iter().collect()
     }
-}
-
-fn does_own_agent_answer(observer: &HostObserver, observation: &HostObservation) -> bool {
-    observer.host_views(observation).iter().any(|it| it.this_host && it.answers)
 }

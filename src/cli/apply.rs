@@ -13,7 +13,9 @@ use super::terminal::ask::confirm;
 /// It first prints how the file differs from the current spec. It asks before a protection, a
 /// user or a member is removed, so a script needs -y for that.
 ///
-/// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
+/// The cluster files of the hosts are not written. What was saved in them before has no effect any
+/// more, even if the file that you apply has the current spec. A file counts again once a setting
+/// in it is changed.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate apply -f five.yaml --dry-run   what would change\n  \
     quorate plan -f five.yaml              the steps that would follow\n  \

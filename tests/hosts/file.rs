@@ -11,13 +11,12 @@ use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
-use crate::host::Host;
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 use crate::remedies::Site;
 
 on_both_engines![
     a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never,
-    a_file_that_is_read_late_undoes_no_apply_but_corrects_its_own_vote,
+    the_last_of_quick_edits_and_applies_wins,
     #[ignore = "for `make torture`"]
     the_old_file_of_a_restored_image_has_no_vote,
     #[ignore = "for `make torture`"]
@@ -72,43 +71,57 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine
     });
 }
 
-fn a_file_that_is_read_late_undoes_no_apply_but_corrects_its_own_vote(engine: Engine) {
+fn the_last_of_quick_edits_and_applies_wins(engine: Engine) {
     in_lab(engine, |lab| {
         lab.found();
         let [leader, second, slow] = lab.leader_first();
-        // These specs restart no member, so each is in force at once.
-        let [early, applied, elected, corrected] =
-            [11, 12, 13, 14].map(|count| format!("maxReplacementsPerDay: {count}"));
-        let file_with = |line: &str| {
-            lab.edit(|spec| spec.remediation = vec![line.to_owned()]);
+        // This setting restarts no member, so each spec is in force at once.
+        let setting = |count: u32| format!("maxReplacementsPerDay: {count}");
+        let file = |count| {
+            lab.edit(|spec| spec.remediation = vec![setting(count)]);
             lab.yaml()
         };
-        let state_of_slow_file = |line: &str| {
-            let status = slow.reports(line, |status| {
-                status.problem("FileDiffers", &slow.name).to_string().contains(line)
+        let slow_file_is = |count, state: &str| {
+            slow.reports(state, |status| {
+                let problem = status.problem("FileDiffers", &slow.name).to_string();
+                problem.contains(&setting(count)) && status.host(&slow.name)["file"] == state
+            })
+        };
+        let comes_into_force = |count| {
+            wait_for(&setting(count), || {
+                let in_force = std::fs::read_to_string(leader.home().join("spec.yaml")).unwrap();
+                require(in_force.contains(&setting(count)), in_force)
             });
-            status.host(&slow.name)["file"].clone()
         };
 
+        // A file that is read late is no vote against a later `apply`.
         slow.agent().signal(Signal::STOP);
-        slow.write_file(&file_with(&early));
-        leader.quorate_on("apply", &file_with(&applied)).ok();
+        slow.write_file(&file(11));
+        leader.quorate_on("apply", &file(12)).ok();
         slow.agent().signal(Signal::CONT);
-        assert_eq!(state_of_slow_file(&early), "differs");
+        slow_file_is(11, "differs");
 
-        slow.write_file(&file_with(&elected));
-        assert_eq!(state_of_slow_file(&elected), "proposed");
+        // Applying the spec in force ends a vote.
+        slow.write_file(&file(13));
+        slow_file_is(13, "proposed");
+        slow.quorate_on("apply", &file(12)).ok();
+        slow_file_is(13, "differs");
 
-        slow.agent().signal(Signal::STOP);
-        slow.write_file(&file_with(&corrected));
-        leader.write_file(&file_with(&elected));
-        second.write_file(&file_with(&elected));
-        second.reports("the elected spec", |status| {
-            let has_edit = |host: &&Host| status.host(&host.name)["file"] == "in-force";
-            [leader, second].iter().all(has_edit)
-        });
-        slow.agent().signal(Signal::CONT);
-        assert_eq!(state_of_slow_file(&corrected), "proposed");
+        // That ignored file does not keep two others with the same content from winning.
+        second.write_file(&file(13));
+        leader.write_file(&file(13));
+        comes_into_force(13);
+
+        // A correction counts, although the second host has hardly learned yet that its vote has won.
+        leader.write_file(&file(14));
+        second.write_file(&file(14));
+        comes_into_force(14);
+
+        // Any majority can edit its files as soon as `apply` has returned.
+        slow.quorate_on("apply", &file(15)).ok();
+        second.write_file(&file(16));
+        slow.write_file(&file(16));
+        comes_into_force(16);
     });
 }
 

@@ -27,7 +27,7 @@ use super::observe::takeover::LeaderWatch;
 use super::pages::page::{AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT, UnansweredPort};
 use super::pages::server::HostServer;
 use super::services::Services;
-use super::spec::{HostSpec, NumberedSpec};
+use super::spec::{HostSpec, SpecNumber};
 use super::vote::CheckedFile;
 use crate::machine::nodes::{Engine, LocalNodes, change_trial};
 
@@ -63,7 +63,7 @@ pub struct HostAgent {
     /// The error of the host's cluster file.
     pub(super) file_problem: Option<String>,
     /// The spec that was in force when [`Self::date_file`] last looked.
-    pub(super) spec_at_dating: Option<NumberedSpec>,
+    pub(super) dated_spec: Option<SpecNumber>,
     pub(super) started_at: Timestamp,
     pub(super) adoption_check: Option<AdoptionCheck>,
     /// What the agent has done besides the planner's steps, until it is printed.
@@ -92,7 +92,7 @@ pub struct HostAgent {
     /// The member that this agent is about to stop with the permit of another one.
     pub(super) permitted_member: Option<MemberId>,
     pub(super) last_observation: Option<HostObservation>,
-    instance: u32,
+    pub(super) instance: u32,
 }
 
 impl HostAgent {
@@ -127,7 +127,7 @@ impl HostAgent {
             stored_host: observer.host.clone(),
             stored_record: recorded.unwrap_or(new_record),
             host_stored_at: Timestamp::default(),
-            spec_at_dating: observer.host.spec.clone(),
+            dated_spec: observer.host.spec_number(),
             observer,
             local,
             options,

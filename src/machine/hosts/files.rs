@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::HostError;
 use super::pages::page::KnownMembers;
 use super::recovery::{RecoveredCluster, Recovery};
-use super::spec::{HostSpec, NumberedSpec, Proposal};
+use super::spec::{HostSpec, NumberedSpec, Proposal, SpecNumber};
+use super::vote::OlderFile;
 
 const APPLY_FILE: &str = "apply.json";
 /// The version of the format of `host.json`. A file with a higher version is refused.
@@ -34,10 +35,10 @@ pub(crate) struct HostFile {
     pub(super) spec: Option<NumberedSpec>,
     /// The last valid content of the host's cluster file.
     pub(super) file: Proposal,
-    /// The digest of what the cluster file held when the spec came into force here, until the agent next
-    /// takes the file. That content is no vote.
+    /// What the cluster file held when the spec came into force here, until the agent next takes the
+    /// file. That content is no vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) older_file: Option<String>,
+    pub(super) older_file: Option<OlderFile>,
     pub(super) members: KnownMembers,
     /// The description of a member that no agent runs, and that answered at an address of the spec
     /// when the cluster was to be founded. It is persisted, so that no empty cluster takes its
@@ -85,6 +86,11 @@ impl HostFile {
     pub(super) fn write(&self, home: &ClusterHome) -> Result<(), HostError> {
         home.check_lock()?;
         Ok(write_json(home.dir(), HOST_FILE, self)?)
+    }
+
+    /// The number of the spec in force.
+    pub(super) fn spec_number(&self) -> Option<SpecNumber> {
+        self.spec.as_ref().map(|in_force| in_force.number)
     }
 
     /// The same content without the log indexes, which change with every write to the cluster.

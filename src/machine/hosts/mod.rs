@@ -31,6 +31,7 @@ mod rollout;
 pub(crate) mod run;
 mod services;
 mod spec;
+mod spec_request;
 mod tls;
 mod turn;
 mod user_change;
@@ -53,6 +54,7 @@ use quorate_home::HomeError;
 pub(crate) use recovery::BackupReach;
 pub use recovery::{RecoveryAction, RecoveryOptions, RecoveryRequest};
 pub use spec::HostSpec;
+pub(crate) use spec_request::SpecRequest;
 pub use vote::CheckedFile;
 
 use crate::machine::nodes::LocalError;

@@ -159,7 +159,8 @@ impl HostSpec {
     /// This spec as the first one in force.
     pub(super) fn to_first(&self) -> NumberedSpec {
         let progress = Progress { stage: self.first_stage(), ..Progress::default() };
-        NumberedSpec { number: SpecNumber::default(), text: self.text.clone(), progress }
+        let text = self.text.clone();
+        NumberedSpec { number: SpecNumber::default(), text, electors: Vec::new(), progress }
     }
 
     /// Reads the text of a spec that an agent has written.
@@ -198,6 +199,10 @@ pub(crate) struct SpecNumber {
 pub(crate) struct NumberedSpec {
     pub(super) number: SpecNumber,
     pub(super) text: String,
+    /// The agents whose files have made it the spec; none if it was applied. They are named by their
+    /// processes, because a host that starts from an image has an older file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) electors: Vec<u32>,
     #[serde(default)]
     pub(super) progress: Progress,
 }
@@ -245,18 +250,37 @@ pub(crate) struct Proposal {
     pub(super) against: Option<SpecNumber>,
 }
 
+/// The cluster file of a voter's host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VoterFile<'a> {
+    /// The process of the agent that shows it.
+    pub(super) instance: u32,
+    pub(super) proposal: &'a Proposal,
+}
+
 impl Proposal {
-    /// The successor to the spec in force that this proposes, if any. The sections are kept here, and
+    /// What this means, if it was written against the spec in force. The sections are kept here, and
     /// not when the file is read, so that a change of the spec in force does not change any file's text
     /// and make it a vote.
-    pub(super) fn proposed_after(&self, in_force: &NumberedSpec) -> Option<HostSpec> {
-        if self.against != Some(in_force.number) || self.text == in_force.text {
+    fn completed_after(&self, in_force: &NumberedSpec) -> Option<HostSpec> {
+        if self.against != Some(in_force.number) {
             return None;
         }
 
         let former = HostSpec::parse(&in_force.text).ok()?;
-        let successor = HostSpec::parse(&self.text).ok()?.keeping(&former).ok()?;
-        (successor.text != in_force.text).then_some(successor)
+        if self.text == in_force.text {
+            return Some(former);
+        }
+        HostSpec::parse(&self.text).ok()?.keeping(&former).ok()
+    }
+
+    /// The other spec that this proposes after the one in force, if any.
+    pub(super) fn proposed_after(&self, in_force: &NumberedSpec) -> Option<HostSpec> {
+        // Most files have the spec in force, and need not be parsed in every turn.
+        if self.text == in_force.text {
+            return None;
+        }
+        self.completed_after(in_force).filter(|successor| successor.text != in_force.text)
     }
 
     /// Whether this proposes a successor to the spec in force.
@@ -277,32 +301,44 @@ impl NumberedSpec {
         if !spec.is_releasing {
             return Ok(self.clone());
         }
-        let text = spec.with_release(false)?.text;
-        Ok(NumberedSpec { number: self.number.next(0), text, progress: self.progress.clone() })
+        Ok(self.followed_by(spec.with_release(false)?, 0, Vec::new()))
     }
 
-    /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if
-    /// the host is silent or its file has an error.
-    pub(super) fn missing_votes(&self, text: &str, files: &[Option<&Proposal>]) -> usize {
-        let votes = files.iter().flatten().filter(|file| file.text == text && file.is_open(self));
-        quorum(files.len()).saturating_sub(votes.count())
+    fn followed_by(&self, spec: HostSpec, term: u64, electors: Vec<u32>) -> NumberedSpec {
+        let progress = self.progress.clone();
+        NumberedSpec { number: self.number.next(term), text: spec.text, electors, progress }
+    }
+
+    /// The agents that vote for a text. `files` has the file of each voter's host, or `None` if the host
+    /// is silent or its file has an error.
+    fn supporters(&self, text: &str, files: &[Option<VoterFile<'_>>]) -> Vec<u32> {
+        let votes = files.iter().flatten().filter(|file| file.proposal.text == text);
+        votes.filter(|file| file.proposal.is_open(self)).map(|file| file.instance).collect()
+    }
+
+    /// How many more votes a text needs.
+    pub(super) fn missing_votes(&self, text: &str, files: &[Option<VoterFile<'_>>]) -> usize {
+        quorum(files.len()).saturating_sub(self.supporters(text, files).len())
     }
 
     /// The spec that the lead agent of this raft term adopts next, if there is one: the first one
-    /// that was `applied`, or else the one that most voters' `files` propose.
+    /// that was `applied`, or else the one that most voters' `files` propose. The spec in force can be
+    /// applied too, and its new number then ends all votes.
     pub(super) fn successor<'a>(
         &self,
         term: u64,
         mut applied: impl Iterator<Item = &'a Proposal>,
-        files: &[Option<&'a Proposal>],
+        files: &[Option<VoterFile<'_>>],
     ) -> Option<NumberedSpec> {
-        let has_majority = |proposal: &&Proposal| self.missing_votes(&proposal.text, files) == 0;
-        let elected = || files.iter().copied().flatten().find(has_majority);
-        let chosen = applied.find(|proposal| proposal.is_open(self)).or_else(elected)?;
+        if let Some(spec) = applied.find_map(|proposal| proposal.completed_after(self)) {
+            return Some(self.followed_by(spec, term, Vec::new()));
+        }
 
-        let text = chosen.proposed_after(self)?.text;
-        let progress = self.progress.clone();
-        Some(NumberedSpec { number: self.number.next(term), text, progress })
+        files.iter().flatten().find_map(|VoterFile { proposal, .. }| {
+            let spec = proposal.proposed_after(self)?;
+            let electors = self.supporters(&proposal.text, files);
+            (electors.len() >= quorum(files.len())).then(|| self.followed_by(spec, term, electors))
+        })
     }
 }
 
@@ -323,10 +359,18 @@ mod tests {
         spec_of(["a", "b", "c"], more).text
     }
 
+    /// The agents are numbered from 1.
+    fn voters_files<'a>(files: &[Option<&'a Proposal>]) -> Vec<Option<VoterFile<'a>>> {
+        let numbered = files.iter().zip(1..);
+        numbered
+            .map(|(file, instance)| file.map(|proposal| VoterFile { instance, proposal }))
+            .collect()
+    }
+
     #[test]
     fn only_changes_of_the_spec_in_force_are_votes_and_silent_hosts_count_against_them() {
         let number = SpecNumber { term: 4, counter: 2 };
-        let in_force = NumberedSpec { number, text: text_with(""), progress: Progress::default() };
+        let in_force = NumberedSpec { number, ..spec_of(["a", "b", "c"], "").to_first() };
         let file = |more: &str, against| Proposal { text: text_with(more), against };
         let new = file("peerPort: 12", Some(number));
         let typo = file("peerPort: 21", Some(number));
@@ -334,7 +378,7 @@ mod tests {
         let first = file("peerPort: 12", None);
 
         let next = |applied: Option<&Proposal>, files: &[Option<&Proposal>]| {
-            in_force.successor(3, applied.into_iter(), files)
+            in_force.successor(3, applied.into_iter(), &voters_files(files))
         };
 
         assert_eq!(next(None, &[Some(&new), None, None]), None);
@@ -343,7 +387,17 @@ mod tests {
 
         let elected = next(None, &[Some(&typo), Some(&new), Some(&new)]).unwrap();
         assert!(elected.text == new.text && elected.number > number);
-        assert_eq!(next(Some(&new), &[None, None, None]), Some(elected));
+        assert_eq!(elected.electors, [2, 3]);
+        assert_eq!(next(None, &[Some(&stale), Some(&new), Some(&new)]).as_ref(), Some(&elected));
+
+        let applied = NumberedSpec { electors: Vec::new(), ..elected };
+        assert_eq!(next(Some(&new), &[None, None, None]).as_ref(), Some(&applied));
+        assert_eq!(next(Some(&new), &[Some(&new); 3]), Some(applied));
+
+        let same = file("", Some(number));
+        assert_eq!(next(None, &[Some(&same); 3]), None);
+        let confirmed = next(Some(&same), &[Some(&new); 3]).unwrap();
+        assert!(confirmed.text == in_force.text && !new.is_open(&confirmed));
     }
 
     #[test]
@@ -352,7 +406,8 @@ mod tests {
         let in_force = spec_of(["a", "b", "c"], PROTECTED).to_first();
         let elected = |more: &str| {
             let file = Proposal { text: text_with(more), against: Some(in_force.number) };
-            let successor = in_force.successor(1, std::iter::empty(), &[Some(&file); 3])?;
+            let successor =
+                in_force.successor(1, std::iter::empty(), &voters_files(&[Some(&file); 3]))?;
             Some(HostSpec::parse(&successor.text).unwrap())
         };
         assert_eq!(elected(""), None);

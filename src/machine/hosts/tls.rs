@@ -98,7 +98,7 @@ impl HostAgent {
     }
 
     fn spec_number(&self) -> SpecNumber {
-        self.observer.host.spec.as_ref().map_or_default(|spec| spec.number)
+        self.observer.host.spec_number().unwrap_or_default()
     }
 
     /// Whether this host has to present the certificates of its adopted etcd. The spec decides that only

@@ -53,7 +53,7 @@ pub fn digest(content: &[u8]) -> String {
 }
 
 /// Whether a cluster file can be read more than once. A pipe, as in `up -f <(make-spec)`, cannot.
-fn is_rereadable(path: &Path) -> bool {
+pub fn is_rereadable(path: &Path) -> bool {
     let is_special = std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
     !is_special && path != Path::new("-")
 }

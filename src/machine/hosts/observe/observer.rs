@@ -16,7 +16,6 @@ use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
     ClusterRecord, Defaults, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
 };
-use quorate_home::ProcessRef;
 use quorate_io::clock::Clock;
 use quorate_plan::authority::Authority;
 use quorate_reconcile::certificates::Certificates;
@@ -30,13 +29,13 @@ use super::observation::HostObservation;
 use super::report::{self, HostView};
 use super::survey::{ANSWER_TIMEOUT, Places, Survey, SurveyScope, Surveyor, find_places};
 use crate::machine::hosts::HostError;
-use crate::machine::hosts::files::{ApplyRequest, HostFile};
+use crate::machine::hosts::files::HostFile;
 use crate::machine::hosts::pages::agent_client::AgentClient;
 use crate::machine::hosts::pages::own_nodes::{OwnNodes, find_own_addresses};
 use crate::machine::hosts::pages::page::NodePage;
 use crate::machine::hosts::pages::server::{PageSource, STEPS_PATH};
 use crate::machine::hosts::recovery::rejoin::NewerLog;
-use crate::machine::hosts::spec::{HostSpec, NumberedSpec, Progress, Proposal, SpecRank};
+use crate::machine::hosts::spec::{HostSpec, NumberedSpec, Progress, SpecRank};
 use crate::machine::nodes::PATIENT_TIMEOUT;
 
 /// How often the machine's addresses are looked up while the host has a node.
@@ -343,18 +342,6 @@ impl HostObserver {
         self.committed_spec == own
             && stored >= voters.len().div_ceil(2).max(1)
             && survey.pages().all(|page| page.spec_rank() <= own)
-    }
-
-    /// Asks the agents to make `spec` the successor of the spec in force, for as long as `process`
-    /// runs.
-    ///
-    /// # Errors
-    ///
-    /// The request cannot be written into the home.
-    pub fn request_spec(&self, spec: &HostSpec, process: ProcessRef) -> Result<(), HostError> {
-        let against = self.host.spec.as_ref().map(|in_force| in_force.number);
-        let proposal = Proposal { text: spec.text.clone(), against };
-        Ok(ApplyRequest { process, proposal }.write(&self.home)?)
     }
 
     /// Takes the record of another cluster, and forgets what was observed of the present one.

@@ -20,7 +20,7 @@ use crate::machine::hosts::pages::page::{
     FOUNDED_QUERY, HostPage, KnownMembers, NodePage, PAGE_FORMAT, PAGE_PATH,
 };
 use crate::machine::hosts::recovery::{RecoveredCluster, Recovery, find_recovery};
-use crate::machine::hosts::spec::Proposal;
+use crate::machine::hosts::spec::VoterFile;
 
 /// How long an agent or a member may take to answer. All are asked at the same time. While a host
 /// is silent, every survey takes this long, and has to leave time to read the member list and to
@@ -188,8 +188,12 @@ impl Survey {
     }
 
     /// The cluster file of each voter's host; `None` if it is unknown or has an error.
-    pub(crate) fn voters_files(&self) -> Vec<Option<&Proposal>> {
-        self.voters().into_iter().map(|voter| self.page_of(voter)?.file.as_ref()).collect()
+    pub(crate) fn voters_files(&self) -> Vec<Option<VoterFile<'_>>> {
+        let file_of = |voter| {
+            let page = self.page_of(voter)?;
+            Some(VoterFile { instance: page.instance, proposal: page.file.as_ref()? })
+        };
+        self.voters().into_iter().map(file_of).collect()
     }
 
     /// The place of this host whose member says that it is the leader, with its status. An etcd whose
