@@ -168,30 +168,23 @@ impl Agents {
         Ok(())
     }
 
-    /// `None` if the spec is in force already, and the agents cannot be asked to confirm it.
+    /// `None` if the spec is in force already, and the agents may not know how to confirm it.
     async fn send_request(
         &self,
         spec: &HostSpec,
         observation: &HostObservation,
     ) -> Result<Option<SpecRequest>> {
-        let is_new = spec.text != self.0.spec().text;
-        let obstacle = if !self.does_own_agent_answer(observation).await? {
-            if is_new {
-                bail!(
-                    "nothing was applied: run this on a host of the cluster whose agent is running"
-                );
-            }
-            "this host's agent does not answer"
-        } else if !is_new && !observation.do_agents_run_this_release() {
-            "the agents run another release than this command"
-        } else {
-            return Ok(Some(SpecRequest::send(&self.0, spec, ProcessRef::current()?)?));
-        };
+        if !self.does_own_agent_answer(observation).await? {
+            bail!("nothing was applied: run this on a host of the cluster whose agent is running");
+        }
 
-        show_finding(Finding::Note(format!(
-            "{obstacle}, so cluster files that were edited on the hosts can still change the spec"
-        )));
-        Ok(None)
+        if spec.text == self.0.spec().text && !observation.do_agents_run_this_release() {
+            let note = "the agents run another release than this command, so cluster files that \
+                        were edited on the hosts can still change the spec";
+            show_finding(Finding::Note(note.to_owned()));
+            return Ok(None);
+        }
+        Ok(Some(SpecRequest::send(&self.0, spec, ProcessRef::current()?)?))
     }
 
     async fn does_own_agent_answer(&self, observation: &HostObservation) -> Result<bool> {

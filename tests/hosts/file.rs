@@ -122,6 +122,12 @@ fn the_last_of_quick_edits_and_applies_wins(engine: Engine) {
         second.write_file(&file(16));
         slow.write_file(&file(16));
         comes_into_force(16);
+
+        // Without its agent, a host could not end the votes.
+        slow.stop_agent();
+        let refused = slow.quorate_on("apply", &file(16));
+        assert_eq!(refused.code, Some(1), "{refused:?}");
+        assert!(refused.text().contains("whose agent is running"), "{refused:?}");
     });
 }
 
