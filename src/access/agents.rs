@@ -168,7 +168,7 @@ impl Agents {
         Ok(())
     }
 
-    /// `None` if the spec is in force already, and the agents may not know how to confirm it.
+    /// `None` if the spec is in force already, and an agent of the previous release would ignore the request.
     async fn send_request(
         &self,
         spec: &HostSpec,
@@ -178,9 +178,9 @@ impl Agents {
             bail!("nothing was applied: run this on a host of the cluster whose agent is running");
         }
 
-        if spec.text == self.0.spec().text && !observation.do_agents_run_this_release() {
-            let note = "the agents run another release than this command, so cluster files that \
-                        were edited on the hosts can still change the spec";
+        if spec.text == self.0.spec().text && !observation.can_reapply_spec() {
+            let note = "some agents run the previous release, so cluster files that were edited on \
+                        the hosts can still change the spec";
             show_finding(Finding::Note(note.to_owned()));
             return Ok(None);
         }

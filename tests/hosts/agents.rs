@@ -286,6 +286,11 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
         // In this order, lead agents of both releases have to permit a restart.
         let [leader, first, last] = lab.leader_first::<3>();
         for host in [first, leader, last] {
+            // An agent of the former release would ignore a request for the spec in force.
+            let applied = host.quorate_on("apply", &file);
+            assert_eq!(applied.code, Some(0), "{applied:?}");
+            assert!(applied.text().contains("the previous release"), "{applied:?}");
+
             let before = host.node();
             host.stop_agent();
             host.start_agent(&[]);
@@ -295,6 +300,9 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
             wait_for("its member", || lab.ready_voters());
         }
         assert_eq!(lab.healed(), ids);
+        let applied = first.quorate_on("apply", &file);
+        assert_eq!(applied.code, Some(0), "{applied:?}");
+        assert!(!applied.text().contains("the previous release"), "{applied:?}");
         first.reports("the open ports", |status| status.mentions("without a certificate"));
 
         last.install(&file);

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::thread::sleep;
 
+use quorate_io::clock::Clock;
 use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::history::History;
 use quorate_testkit::member::Engine;
@@ -17,6 +18,8 @@ use crate::remedies::Site;
 on_both_engines![
     a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never,
     the_last_of_quick_edits_and_applies_wins,
+    #[ignore = "for `make torture`"]
+    apply_waits_only_briefly_for_an_agent_that_cannot_store_the_spec,
     #[ignore = "for `make torture`"]
     the_old_file_of_a_restored_image_has_no_vote,
     #[ignore = "for `make torture`"]
@@ -128,6 +131,33 @@ fn the_last_of_quick_edits_and_applies_wins(engine: Engine) {
         let refused = slow.quorate_on("apply", &file(16));
         assert_eq!(refused.code, Some(1), "{refused:?}");
         assert!(refused.text().contains("whose agent is running"), "{refused:?}");
+    });
+}
+
+fn apply_waits_only_briefly_for_an_agent_that_cannot_store_the_spec(engine: Engine) {
+    in_lab(engine, |lab| {
+        let ids = lab.found();
+        let [leader, _, refusing] = lab.leader_first();
+
+        // The agent cannot rename its new file over a directory.
+        let stored = refusing.home().join("host.json");
+        wait_for("a directory in place of the file", || {
+            std::fs::remove_file(&stored).and_then(|()| std::fs::create_dir(&stored))
+        });
+
+        lab.set_remediation("maxReplacementsPerDay: 11");
+        let begun = Clock.monotonic();
+        leader.quorate_on("apply", &lab.yaml()).ok();
+        let seconds = Clock.monotonic().since(begun).as_secs();
+        assert!((5..30).contains(&seconds), "it has taken {seconds} s");
+        leader.reports("the failed write", |status| status.mentions("host.json"));
+
+        std::fs::remove_dir(&stored).unwrap();
+        wait_for("the spec to be stored", || {
+            let json = std::fs::read_to_string(&stored).map_err(|error| error.to_string())?;
+            require(json.contains("maxReplacementsPerDay: 11"), json)
+        });
+        assert_eq!(lab.ids(), ids);
     });
 }
 

@@ -1,11 +1,14 @@
 //! The request with which `quorate apply` asks the agents for a spec (safety 33).
 
+use quorate_cluster::Release;
 use quorate_home::ProcessRef;
-use quorate_io::version;
 
 use super::files::ApplyRequest;
 use super::spec::{HostSpec, NumberedSpec, Proposal};
 use super::{HostError, HostObservation, HostObserver};
+
+/// The first release whose lead agent grants a request for the spec that is in force already.
+const FIRST_TO_REAPPLY: Release = Release { major: 0, minor: 5 };
 
 /// A request that stays open for as long as its process runs.
 #[derive(Debug)]
@@ -80,9 +83,10 @@ impl HostObserver {
 }
 
 impl HostObservation {
-    /// Whether all agents that answer run the release of this process.
-    pub(crate) fn do_agents_run_this_release(&self) -> bool {
-        self.survey.pages().all(|page| page.version == version::NUMBER)
+    /// Whether each agent that answers could grant a request for the spec in force.
+    pub(crate) fn can_reapply_spec(&self) -> bool {
+        let agents = &self.observed.rollout.releases.agents;
+        agents.values().all(|release| *release >= FIRST_TO_REAPPLY)
     }
 }
 

@@ -198,7 +198,7 @@ impl HostView {
                 Some(missing) => format!("save it on {missing} more of the voters' hosts"),
             }
         } else {
-            "it is ignored, because it was not edited after the spec had last reached its host; copy the current spec into it, or make it the cluster's spec with `quorate apply`".to_owned()
+            "it is ignored, because it was not edited after its host had received the current spec; replace it with the file that has that spec, or make it the cluster's spec with `quorate apply`".to_owned()
         };
 
         let difference = describe_difference(&file.text, &spec.text);
