@@ -10,7 +10,7 @@ use quorate_testkit::wire;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::settings::json_lines;
-use super::support::{Cluster, Engine, Node, QUORATE, Start, bare, eventually, now};
+use super::support::{Cluster, Engine, Node, QUORATE, bare, eventually, now};
 
 /// A link called `etcd`.
 fn etcd(cluster: &Cluster) -> PathBuf {
@@ -21,16 +21,20 @@ fn etcd(cluster: &Cluster) -> PathBuf {
     link
 }
 
-/// Timings under which nobody is elected in time unless the leadership is handed over.
-fn start(cluster: &Cluster, node: &Node) -> Start {
-    let slow = cluster.start(node).set("ETCD_ELECTION_TIMEOUT", "20000");
-    slow.set("ETCD_HEARTBEAT_INTERVAL", "500").into_flags()
+/// An election timeout under which nobody is elected in time unless the leadership is handed over.
+const SLOW_ELECTION_MS: u32 = 20_000;
+/// One under which a leader is elected within a second, and stays in office for a moment without a quorum.
+const QUICK_ELECTION_MS: u32 = 2000;
+
+fn run(cluster: &Cluster, node: &Node, election_timeout_ms: u32) {
+    let start = cluster.start(node).set("ETCD_ELECTION_TIMEOUT", election_timeout_ms.to_string());
+    node.spawn(bare(etcd(cluster)), start.set("ETCD_HEARTBEAT_INTERVAL", "200").into_flags());
 }
 
-fn three() -> Cluster {
+fn three(election_timeouts_ms: [u32; 3]) -> Cluster {
     let cluster = Cluster::of(Engine::Embedded, 3);
-    for node in &cluster.nodes {
-        node.spawn(bare(etcd(&cluster)), start(&cluster, node));
+    for (node, election_timeout_ms) in cluster.nodes.iter().zip(election_timeouts_ms) {
+        run(&cluster, node, election_timeout_ms);
     }
     for node in &cluster.nodes {
         node.serves();
@@ -125,6 +129,7 @@ fn it_warns_of_a_full_quota_and_ends_the_alarm_of_kubernetes_unless_that_is_turn
     node.kill();
 
     node.spawn(bare(etcd(&cluster)), start());
+    node.serves();
     eventually("room", || node.ctl(&["put", "k", "v"]).status.success().then_some(()));
     assert!(node.ask(&["get", "ballast", "--keys-only"]).contains("ballast"));
 
@@ -135,6 +140,7 @@ fn it_warns_of_a_full_quota_and_ends_the_alarm_of_kubernetes_unless_that_is_turn
     eventually("the mark", || fs::read_to_string(&mark).ok().filter(|it| it.trim() != "null"));
     node.kill();
     node.spawn(bare(etcd(&cluster)), cluster.start(node).into_flags());
+    node.serves();
     eventually("more room", || node.ctl(&["put", "k", "v"]).status.success().then_some(()));
 }
 
@@ -169,7 +175,8 @@ fn the_alarm_of_a_lost_member_is_ended_by_the_leader_and_that_of_a_running_one_i
 
 #[test]
 fn a_stopped_leader_hands_over_and_is_gone_within_a_second_and_a_half() {
-    let cluster = three();
+    // The first node becomes the leader, and only its successor has to be slow to campaign.
+    let cluster = three([QUICK_ELECTION_MS, SLOW_ELECTION_MS, SLOW_ELECTION_MS]);
     // The machine may be busy with something else: of five ends one is to be in time, and ten times
     // as long as it takes to start etcdctl and have an answer (some 40 ms) is for the machine.
     let mut took = Vec::new();
@@ -192,7 +199,7 @@ fn a_stopped_leader_hands_over_and_is_gone_within_a_second_and_a_half() {
             return;
         }
         took.push((end, limit));
-        node.spawn(bare(etcd(&cluster)), start(&cluster, node));
+        run(&cluster, node, SLOW_ELECTION_MS);
         node.serves();
     }
     panic!("it took {took:?}");
@@ -200,7 +207,7 @@ fn a_stopped_leader_hands_over_and_is_gone_within_a_second_and_a_half() {
 
 #[test]
 fn a_second_signal_ends_it_at_once() {
-    let cluster = three();
+    let cluster = three([QUICK_ELECTION_MS; 3]);
     // It waits for half a second at most, within which a busy machine may not get to the second
     // signal: of five, one is to come in time.
     let mut went_on = Vec::new();
@@ -226,7 +233,7 @@ fn a_second_signal_ends_it_at_once() {
         let after = lines[asked.expect("a line that says so") + 1..].to_vec();
         // It died as by a power loss: what it had acknowledged is there.
         assert!(fs::read_dir(node.home.data_dir().join("member/quorate/log")).unwrap().count() > 0);
-        node.spawn(bare(etcd(&cluster)), start(&cluster, node));
+        run(&cluster, node, QUICK_ELECTION_MS);
         node.serves();
         if after.is_empty() {
             return;

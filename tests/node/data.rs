@@ -25,7 +25,7 @@ fn a_log_is_read_to_its_end_and_damage_is_told_by_its_place() {
     let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     for i in 0..20 {
-        node.ask(&["put", &format!("k{i}"), &"v".repeat(100)]);
+        node.put(&format!("k{i}"), &"v".repeat(100));
     }
     let status = node.ask(&["endpoint", "status", "-w", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();

@@ -112,14 +112,12 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
 
 #[test]
 fn a_member_that_has_applied_its_removal_ends_as_removed() {
-    let leads =
-        |node: &&Node| node.status().is_some_and(|it| it["leader"] == it["header"]["member_id"]);
     // Only a leader that commits its own removal is sure to apply it. With two members, the other
     // one may take over first, because it is the only voter once it has the entry. With three, only
     // an election on a busy machine can interfere, and then the test begins again.
     eventually("a leader commits its own removal", || {
         let cluster = Cluster::running(Engine::Embedded, 3);
-        let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
+        let leader = eventually("a leader", || cluster.nodes.iter().find(|node| node.leads()));
         let id = Cluster::founder(leader);
         eventually("the removal", || {
             Cluster::is_removed(leader, id).or_else(|| leader.has_ended().then_some(()))

@@ -4,8 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_cluster::{ExitKind, FoundingId, NodePhase, founding_cluster_id};
 use quorate_home::data;
@@ -15,7 +14,7 @@ use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
 use super::support::{
-    Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines, segments,
+    Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines, segments, stop_all,
 };
 
 on_both_engines![
@@ -99,8 +98,8 @@ fn founders_that_come_late_are_waited_for_and_each_gets_the_id_etcd_would_give_i
     let list = a.ask(&["member", "list"]);
     for node in [a, b, c] {
         assert!(list.contains(&format!("{}, started, {}", Cluster::founder(node), node.name)));
-        node.stop();
     }
+    stop_all([a, b, c]);
 }
 
 fn a_founder_that_lost_its_disk_never_founds_again(engine: Engine) {
@@ -114,8 +113,7 @@ fn a_founder_that_lost_its_disk_never_founds_again(engine: Engine) {
     c.refuses(cluster.start(c)).is(ExitKind::DataLost);
     c.refuses(cluster.start(c).existing()).is(ExitKind::DataLost).says("has run before");
     // Nobody answers: its own stamp says so.
-    a.stop();
-    b.stop();
+    stop_all([a, b]);
     c.refuses(cluster.start(c)).is(ExitKind::DataLost).says("never bootstrapped twice");
     // Even without its home: one of the others back, and without a quorum, is enough to know.
     a.run(cluster.start(a));
@@ -180,18 +178,27 @@ fn without_a_founding_id_the_same_list_and_token_are_the_same_founding(engine: E
     node.refuses(cluster.start(node)).is(ExitKind::DataLost);
 }
 
+/// The state of a node at the barrier that the test stands in for.
+#[derive(Default)]
+struct StandIn {
+    has_agreed: AtomicBool,
+    /// Each other founder asks once in each of its rounds.
+    questions: AtomicUsize,
+}
+
 /// Answers at the barrier for a node that is not there: that it is empty, until it has agreed.
-fn answers_for(node: &Node, founding: FoundingId) -> Arc<AtomicBool> {
+fn answers_for(node: &Node, founding: FoundingId) -> Arc<StandIn> {
     let address = node.peer.trim_start_matches("http://");
     let listener = TcpListener::bind(address).unwrap();
-    let (name, agreed) = (node.name.clone(), Arc::new(AtomicBool::new(false)));
-    let has_agreed = Arc::clone(&agreed);
+    let (name, stand_in) = (node.name.clone(), Arc::new(StandIn::default()));
+    let state = Arc::clone(&stand_in);
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut request = [0; 1024];
             let length = stream.read(&mut request).unwrap_or(0);
             let is_asked = request[..length].starts_with(b"GET /quorate/founding ");
-            let is_agreed = has_agreed.load(Ordering::SeqCst);
+            state.questions.fetch_add(usize::from(is_asked), Ordering::SeqCst);
+            let is_agreed = state.has_agreed.load(Ordering::SeqCst);
             let phase = if is_agreed {
                 barrier::FoundingPhase::Agreed
             } else {
@@ -208,7 +215,7 @@ fn answers_for(node: &Node, founding: FoundingId) -> Arc<AtomicBool> {
             );
         }
     });
-    agreed
+    stand_in
 }
 
 fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
@@ -216,18 +223,21 @@ fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
     let [a, b, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
     let founding = FoundingId(0xf1);
     let start = |node: &Node| cluster.start(node).arg("--founding-id", founding);
-    let agreed = answers_for(c, founding);
+    let stand_in = answers_for(c, founding);
     a.run(start(a));
     b.run(start(b));
     for node in [a, b] {
         eventually("it agrees", || node.home.read_promise().unwrap().filter(|it| *it == founding));
     }
-    // Each asks the other twenty times a second, if the machine lets it.
-    std::thread::sleep(Duration::from_secs(5));
+    // Each has to hear that the other has agreed, for which one round would be enough.
+    stand_in.questions.store(0, Ordering::SeqCst);
+    eventually("thirty rounds of both", || {
+        (stand_in.questions.load(Ordering::SeqCst) >= 60).then_some(())
+    });
     a.signal(Signal::KILL);
     eventually("it is gone", || a.has_ended().then_some(()));
     // The other one has all it waited for, and runs alone, without a quorum.
-    agreed.store(true, Ordering::SeqCst);
+    stand_in.has_agreed.store(true, Ordering::SeqCst);
     b.reaches(NodePhase::Running);
     assert_eq!(b.home.read_promise().unwrap(), None, "kept");
     // Without the promise it might be one that ran and lost its disk.
@@ -237,7 +247,7 @@ fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
     a.refuses(start(a)).is(ExitKind::AlreadyBootstrapped);
     fs::rename(&aside, &promise).unwrap();
     // Nor does it wait for one that has lost its disk meanwhile, and with it what it promised.
-    agreed.store(false, Ordering::SeqCst);
+    stand_in.has_agreed.store(false, Ordering::SeqCst);
     a.run(start(a));
     a.serves();
     b.serves();
@@ -252,8 +262,8 @@ fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
 #[test]
 fn founders_whose_etcd_was_killed_before_its_first_entry_still_found_the_cluster() {
     let cluster = Cluster::running(Engine::Etcd, 3);
+    stop_all(&cluster.nodes);
     for node in &cluster.nodes {
-        node.stop();
         let member = node.home.data_dir().join("member");
         let segment = segments(&member.join("wal"), "wal").remove(0);
         let log = fs::read(&segment).unwrap();

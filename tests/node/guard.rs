@@ -10,7 +10,8 @@ use super::support::{Cluster, Engine, Node, quorate};
 
 /// Starts an etcd in the place of a node, without `quorate node`.
 fn start_etcd(cluster: &Cluster, node: &Node) -> Member {
-    let etcd = Member::new(Engine::Etcd, &node.name);
+    let mut etcd = Member::new(Engine::Etcd, &node.name);
+    etcd.client.clone_from(&node.client);
     etcd.spawn(etcd.command().args(cluster.start(node).flags()));
     etcd
 }
@@ -36,7 +37,8 @@ fn etcd_does_not_start_on_our_data_and_what_it_has_left_there_is_no_damage() {
     // Without the guard, the data is as version 0.2 leaves it.
     let run_etcd = |args: &[&str]| {
         delete_dir(data.join("member"));
-        let _etcd = start_etcd(&cluster, node);
+        let etcd = start_etcd(&cluster, node);
+        etcd.serves();
         node.ask(args)
     };
     assert_eq!(run_etcd(&["get", "k"]), "");

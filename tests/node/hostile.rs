@@ -93,6 +93,8 @@ impl Neighbour {
                 let put = tokio::time::timeout(Duration::from_secs(20), kv.put(request)).await;
                 put.map_err(|_| "no answer".to_owned())?.map_err(|e| e.to_string())?;
                 count.fetch_add(1, Ordering::Relaxed);
+                // At full speed it would take a core from the other tests.
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
             Ok(())
         });
@@ -336,6 +338,7 @@ fn a_thousand_half_open_connections_on_either_port_are_borne_and_go_by_themselve
     let node = &cluster.nodes[0];
     let mut neighbour = Neighbour::start(node);
     let before = resident(node);
+    let mut silent = Vec::new();
     for url in [&node.client, &node.peer] {
         let begins = [
             &b""[..],
@@ -349,7 +352,7 @@ fn a_thousand_half_open_connections_on_either_port_are_borne_and_go_by_themselve
             let _ = stream.write_all(begins[number % begins.len()]);
             stream
         };
-        let mut silent: Vec<_> = (0..1000).map(open).collect();
+        silent.extend((0..1000).map(open));
         neighbour.goes_on();
         let begun = now();
         node.ask(&["put", "k", "v"]); // a new client is served
@@ -360,10 +363,11 @@ fn a_thousand_half_open_connections_on_either_port_are_borne_and_go_by_themselve
         assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
         let after = resident(node);
         assert!(after < before + GROWTH, "{before} KiB before, {after} after");
-        // Each is closed by the node, with nothing more said on it.
-        for stream in &mut silent {
-            until_closed(stream);
-        }
+    }
+
+    // Each is closed by the node, with nothing more said on it.
+    for stream in &mut silent {
+        until_closed(stream);
     }
     neighbour.goes_on();
     neighbour.stop();

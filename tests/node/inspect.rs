@@ -31,7 +31,7 @@ fn stopped() -> (Cluster, Value) {
     let cluster = Cluster::running(Engine::Embedded, 1);
     let node = &cluster.nodes[0];
     for i in 0..20 {
-        node.ask(&["put", &format!("k{i}"), &"v".repeat(100)]);
+        node.put(&format!("k{i}"), &"v".repeat(100));
     }
     let status = node.status().expect("a status");
     let (code, seen, text) = inspect(node.home.dir());

@@ -169,7 +169,7 @@ fn without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goe
         (0..100_000).map(|_| digit()).collect::<String>()
     };
     for key in 0..100 {
-        a.ask(&["put", &format!("k{key}"), &value(key)]);
+        a.put(&format!("k{key}"), &value(key));
     }
     // The member of c is removed and another one is added; how its node is to be started.
     let replacement = |old| {

@@ -14,10 +14,13 @@ use quorate_io::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_testkit::wire;
 use tokio::runtime::Builder;
 use tonic::transport::{Channel, Endpoint};
 
-use super::support::{Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines};
+use super::support::{
+    Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines, stop_all,
+};
 
 on_both_engines![
     work_is_counted_as_etcd_counts_it,
@@ -181,9 +184,7 @@ fn work_is_counted_as_etcd_counts_it(engine: Engine) {
 fn metrics_are_served_on_their_own_ports_also_while_the_node_is_not_ready(engine: Engine) {
     let cluster = Cluster::running(engine, 2);
     let [a, b] = [&cluster.nodes[0], &cluster.nodes[1]];
-    a.stop();
-    b.signal(rustix::process::Signal::TERM);
-    b.ended();
+    stop_all([a, b]);
     let urls = [(); 2].map(|()| format!("http://{HOST}:{}", free_port()));
     a.run(cluster.start(a).arg("--listen-metrics-urls", urls.join(",")));
     // Without a quorum it serves no client, and says so here.
@@ -194,7 +195,7 @@ fn metrics_are_served_on_their_own_ports_also_while_the_node_is_not_ready(engine
         assert!(text.contains("\"health\":\"false\""), "{text}");
         assert!(says(url, "/metrics").1.contains("\netcd_server_has_leader 0\n"));
     }
-    assert!(!a.ctl(&["endpoint", "health"]).status.success());
+    assert!(!a.ctl(&["endpoint", "health", "--command-timeout=1s"]).status.success());
     b.run(cluster.start(b));
     a.serves();
     // A busy machine may hold an election at any time.
@@ -211,8 +212,8 @@ fn metrics_are_served_on_their_own_ports_also_while_the_node_is_not_ready(engine
         // Nothing else is there.
         assert_eq!(says(url, "/version").0, 404);
         assert_eq!(says(url, "/v2/members").0, 404);
-        let elsewhere = Node::ctl_on(url, &["get", "k"]);
-        assert!(!elsewhere.status.success(), "{elsewhere:?}");
+        let elsewhere = wire::linear_revision(std::slice::from_ref(url));
+        assert!(elsewhere.is_err(), "{elsewhere:?}");
     }
     // And on the client port as well.
     leads(&a.client);

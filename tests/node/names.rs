@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use quorate_cluster::Role;
 
-use super::support::{Cluster, Engine, Node, Start, free_port, on_both_engines};
+use super::support::{Cluster, Engine, Node, Start, free_port, on_both_engines, stop_all};
 
 on_both_engines![a_cluster_whose_peer_urls_are_names_is_founded_joined_and_started_again];
 
@@ -59,9 +59,7 @@ fn a_cluster_whose_peer_urls_are_names_is_founded_joined_and_started_again(engin
     assert!(listed.contains(&d.peer) && listed.contains(&b.peer), "{listed}");
 
     // From their data, all at once.
-    for node in [a, b, c, d] {
-        node.stop();
-    }
+    stop_all([a, b, c, d]);
     for node in [a, b, c] {
         node.run(start(&cluster, node));
     }

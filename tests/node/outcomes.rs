@@ -76,14 +76,9 @@ fn a_member_removed_while_it_runs_ends_by_itself_and_so_does_each_start_from_its
     b.ask(&["put", "k", "after"]);
 }
 
-#[test]
-fn a_wiped_member_that_was_added_again_never_runs_under_its_old_id() {
-    let cluster = one_removed();
+/// The third node is wiped, and was added again.
+fn assert_old_id_is_refused(cluster: &Cluster) {
     let [a, _, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
-    let old = founding_member_id([c.peer.as_str()], "story");
-    wipe(c);
-    let new = add(a, c);
-    assert_ne!(old, new);
     // As `new` with the old token etcd derives the ID of the removed member and is told so by its
     // peers. Here it is told before it runs, and what to do.
     let ended = c.refuses(cluster.start(c));
@@ -111,11 +106,9 @@ fn a_healthy_member_that_lost_its_disk_is_lost_data_and_no_panic() {
     a.ask(&["put", "k", "after"]);
 }
 
-#[test]
-fn an_empty_node_that_nobody_added_does_not_join_and_one_that_knows_nobody_neither() {
-    let cluster = one_removed();
+/// The third node is wiped, and nobody has added it.
+fn assert_empty_node_is_refused(cluster: &Cluster) {
     let [a, b, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
-    wipe(c);
     let ended = c.refuses(cluster.start(c).existing());
     ended.is(ExitKind::MemberCountUnequal).says("member count is unequal").says(&c.peer);
     let alone = listing(cluster.start(c).existing(), &[("n3", &c.peer)]);
@@ -131,9 +124,11 @@ fn an_empty_node_that_nobody_added_does_not_join_and_one_that_knows_nobody_neith
         .is(ExitKind::NameNotInCluster)
         .says("couldn't find local name \"n3\" in the initial cluster configuration");
     assert!(!c.home.data_dir().exists() && c.home.read_stamp().unwrap().is_none());
+}
 
-    // Added, but it says that it listens elsewhere.
-    add(a, c);
+/// The third node was added, but it says that it listens elsewhere.
+fn assert_other_address_is_refused(cluster: &Cluster) {
+    let [a, _, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
     let elsewhere = cluster.start(c).existing();
     let elsewhere = listing(elsewhere, &[("n1", &a.peer), ("n3", "http://127.9.3.1:1")])
         .set("ETCD_INITIAL_ADVERTISE_PEER_URLS", "http://127.9.3.1:1");
@@ -141,11 +136,17 @@ fn an_empty_node_that_nobody_added_does_not_join_and_one_that_knows_nobody_neith
 }
 
 #[test]
-fn the_right_way_back_is_removed_wiped_added_and_existing() {
+fn a_wiped_member_comes_back_only_if_it_was_added_again_and_starts_as_existing() {
     let cluster = one_removed();
     let [a, b, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
     wipe(c);
+    assert_empty_node_is_refused(&cluster);
+
     let new = add(a, c);
+    assert_ne!(founding_member_id([c.peer.as_str()], "story"), new);
+    assert_other_address_is_refused(&cluster);
+    assert_old_id_is_refused(&cluster);
+
     c.run(cluster.start(c).existing());
     c.serves();
     assert_eq!(c.ask(&["get", "k", "--print-value-only"]), "before\n");

@@ -11,7 +11,9 @@ use quorate_cluster::{ExitKind, NodePhase};
 use quorate_testkit::files::delete_dir;
 use serde_json::Value;
 
-use super::support::{Cluster, Engine, Node, QUORATE, Start, bare, eventually, on_both_engines};
+use super::support::{
+    Cluster, Engine, Node, QUORATE, Start, bare, eventually, on_both_engines, stop_all,
+};
 
 on_both_engines![
     a_service_manager_hears_of_a_node_that_serves_lives_and_stops,
@@ -123,8 +125,7 @@ fn a_founder_that_waits_says_for_whom_and_its_health_pages_answer_meanwhile(engi
     b.serves();
     manager.hears("READY=1");
     // Alone it has no quorum, and is alive.
-    a.stop();
-    b.stop();
+    stop_all([a, b]);
     a.run(cluster.start(a));
     if engine == Engine::Embedded {
         let live = eventually("the client port answers", || ask(&a.client, "/livez"));

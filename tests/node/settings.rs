@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::process::Output;
+use std::slice::from_ref;
 
 use quorate_testkit::ports::free_port;
+use quorate_testkit::wire;
 use serde_json::Value;
 
 use super::support::{Cluster, Engine, Node, QUORATE, bare, eventually};
@@ -179,13 +181,15 @@ fn limits_that_are_taken_are_kept_to() {
 
     // Until it is full, and no further; what is there can be read, deleted and compacted.
     let value = "v".repeat(3000);
-    let is_full = (0..2000).any(|it| {
-        let output = node.ctl(&["put", &format!("k{it}"), &value]);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let is_full = said.contains("etcdserver: mvcc: database space exceeded");
+    let is_full = (0..2000).any(|number| {
+        let key = format!("k{number}");
+        let Err(why) = wire::put(from_ref(&node.client), &key, value.as_bytes()) else {
+            return false;
+        };
+        let is_full = why.contains("etcdserver: mvcc: database space exceeded");
         // On a busy machine a put may also take too long.
-        let is_late = said.contains("deadline exceeded") || said.contains("timed out");
-        assert!(output.status.success() || is_full || is_late, "{said}");
+        let is_late = why.contains("no answer in") || why.contains("timed out");
+        assert!(is_full || is_late, "{why}");
         is_full
     });
     assert!(is_full, "there is no end to its room");
@@ -253,11 +257,11 @@ fn a_short_log_is_kept_where_snapshots_are_asked_for_often() {
     node.run(start.arg("--snapshot-catchup-entries", 5));
     node.serves();
     for i in 0..60 {
-        node.ask(&["put", &format!("k{i}"), "v"]);
+        node.put(&format!("k{i}"), "v");
     }
     // Written behind, so it may come a little later, with what is written then.
     let report = eventually("the front of the log is let go", || {
-        node.ask(&["put", "k0", "v"]);
+        node.put("k0", "v");
         let report = quorate_home::data::check_log(&node.home.data_dir()).unwrap()?;
         (report.snapshot > 20).then_some(report)
     });

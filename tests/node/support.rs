@@ -7,16 +7,18 @@ use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
+use std::slice::from_ref;
+use std::time::{Duration, Instant};
 
 use quorate_cluster::{MemberId, NodePhase, founding_member_id};
 use quorate_home::{NodeHome, NodeState, data, wal};
-use quorate_testkit::member::{Ended, Member};
+use quorate_testkit::member::{Ended, Member, free_url};
 pub(crate) use quorate_testkit::member::{Engine, bare};
 pub(crate) use quorate_testkit::on_both_engines;
-use quorate_testkit::ports;
+
 use quorate_testkit::small_disk::SmallDisk;
 pub(crate) use quorate_testkit::wait::now;
+use quorate_testkit::{ports, wire};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -34,9 +36,20 @@ pub(crate) fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) ->
         if let Some(it) = found() {
             return it;
         }
-        std::thread::sleep(Duration::from_millis(25));
+        pause(begun);
     }
     panic!("not within {LONG:?}: {what}");
+}
+
+/// Sleeps between two looks. A look may start a process, so they become rarer in a long wait.
+fn pause(waiting_since: Instant) {
+    let pause = waiting_since.elapsed() / 8;
+    std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(200)));
+}
+
+/// Makes a call of [`wire`], which blocks on a runtime. The thread of an async test may not do that.
+fn on_own_thread<T: Send>(call: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(call).join()).expect("no panic")
 }
 
 /// A port of the host of all nodes here.
@@ -49,6 +62,17 @@ pub(crate) fn log_dir(engine: Engine, data: &Path) -> PathBuf {
     match engine {
         Engine::Etcd => wal::wal_dir(data),
         Engine::Embedded => data::log_dir(data),
+    }
+}
+
+/// Stops nodes that all run. The leader comes last, because an etcd would wait for seconds to hand
+/// over to a member that can no longer be elected.
+#[track_caller]
+pub(crate) fn stop_all<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
+    let mut nodes: Vec<_> = nodes.into_iter().collect();
+    nodes.sort_by_cached_key(|node| node.leads());
+    for node in nodes {
+        node.stop();
     }
 }
 
@@ -142,11 +166,17 @@ impl Start {
 }
 
 impl Cluster {
+    /// Nodes that do not run yet. A single one has its peer URL on 127.0.0.1, because at any other
+    /// address it would listen for former peers for 1.5 s before it first serves.
     pub(crate) fn of(engine: Engine, count: usize) -> Cluster {
-        Cluster::named(engine, (1..=count).map(|i| format!("n{i}")))
+        let mut cluster = Cluster::named(engine, (1..=count).map(|i| format!("n{i}")));
+        if let [only] = &mut cluster.nodes[..] {
+            only.peer = free_url();
+        }
+        cluster
     }
 
-    /// One place for a node that is to join another cluster.
+    /// One place for a node that is to join another cluster, or that listens for former peers.
     pub(crate) fn spare(engine: Engine) -> Cluster {
         Cluster::named(engine, ["spare".to_owned()])
     }
@@ -296,12 +326,14 @@ impl Node {
         Some(list.get(0)?["Status"].clone())
     }
 
-    /// Waits until the node answers a quorum read itself, of etcdctl with its flags.
+    /// Waits until the node answers a quorum read itself, in plain text. This does not use etcdctl,
+    /// which pauses for a second after each connection that fails.
     #[track_caller]
     pub(crate) fn serves(&self) {
+        let endpoints = from_ref(&self.client);
         eventually(&format!("{} serves\n{}", self.name, self.said()), || {
             assert!(!self.has_ended(), "{} has ended:\n{}", self.name, self.said());
-            self.ctl(&["endpoint", "health"]).status.success().then_some(())
+            on_own_thread(|| wire::linear_revision(endpoints)).ok()
         });
     }
 
@@ -329,8 +361,23 @@ impl Node {
             }
             let why = || format!("{args:?}: {}\n{}", text(&output.stderr), self.said());
             assert!(begun.elapsed() < LONG, "{}", why());
-            std::thread::sleep(Duration::from_millis(25));
+            pause(begun);
         }
+    }
+
+    /// Writes a key in plain text until that succeeds. It is for many keys, because it starts no etcdctl.
+    #[track_caller]
+    pub(crate) fn put(&self, key: &str, value: &str) {
+        let endpoints = from_ref(&self.client);
+        eventually(&format!("{} stores {key}", self.name), || {
+            on_own_thread(|| wire::put(endpoints, key, value.as_bytes())).ok()
+        });
+    }
+
+    /// Whether it says that it leads, when it is asked in plain text.
+    pub(crate) fn leads(&self) -> bool {
+        let endpoint = &self.client;
+        on_own_thread(|| wire::status(endpoint)).is_ok_and(|status| status.leader == status.member)
     }
 
     pub(crate) fn state(&self) -> Option<NodeState> {

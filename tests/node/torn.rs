@@ -64,7 +64,7 @@ fn stopped(keys: usize) -> (Cluster, PathBuf) {
     let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     for i in 0..keys {
-        node.ask(&["put", &format!("k{i}"), &"v".repeat(37 * i % 400)]);
+        node.put(&format!("k{i}"), &"v".repeat(37 * i % 400));
     }
     node.stop();
     let data = node.home.data_dir();

@@ -7,7 +7,7 @@ use quorate_cluster::{ExitKind, NodePhase};
 use quorate_home::NodeHome;
 use quorate_testkit::files::copy_dir;
 
-use super::support::{Cluster, Engine, Node, bare, eventually, log_dir, on_both_engines};
+use super::support::{Cluster, Engine, Node, bare, eventually, log_dir, on_both_engines, stop_all};
 
 on_both_engines![
     containers_made_anew_on_their_volumes_serve_again_all_at_once,
@@ -34,10 +34,8 @@ fn value(node: &Node) -> String {
 fn containers_made_anew_on_their_volumes_serve_again_all_at_once(engine: Engine) {
     let cluster = Cluster::running(engine, 3);
     cluster.nodes[0].ask(&["put", "k", "v"]);
-    for node in &cluster.nodes {
-        node.stop();
-        lose_home(node);
-    }
+    stop_all(&cluster.nodes);
+    cluster.nodes.iter().for_each(lose_home);
     for node in &cluster.nodes {
         node.run(cluster.start(node));
     }
@@ -48,9 +46,7 @@ fn containers_made_anew_on_their_volumes_serve_again_all_at_once(engine: Engine)
     }
     assert_eq!(value(&cluster.nodes[2]), "v\n");
     // A volume that has lost the log, and nobody to ask: no reason to found once more.
-    for node in &cluster.nodes {
-        node.stop();
-    }
+    stop_all(&cluster.nodes);
     let node = &cluster.nodes[2];
     lose_home(node);
     fs::remove_dir_all(log_dir(engine, &node.home.data_dir())).unwrap();
@@ -99,9 +95,7 @@ fn a_copy_with_its_home_never_runs_beside_its_member(engine: Engine) {
     let copy =
         || own.clone().fold(cluster.start(c), |start, name| place.start(d).lend(start, name));
     d.refuses(copy()).is(ExitKind::StaleData).says("etcdctl member update");
-    for node in [a, b] {
-        node.stop();
-    }
+    stop_all([a, b]);
     d.refuses(copy()).is(ExitKind::StaleData).says("no quorum answers");
     // Without its home, the initial cluster that still names the old address is no evidence.
     lose_home(d);

@@ -369,6 +369,18 @@ async fn what_cannot_be_imported_exactly_is_refused_and_left_to_etcd() {
     assert_refused_untouched(&successor(&etcd), ExitKind::Foreign, "is one of 2");
 }
 
+/// Waits until an etcd with users serves. etcdctl would pause for a second after a connection that fails.
+async fn wait_for_refusal(etcd: &Member) {
+    let is_refused = async || {
+        let any = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        etcd.kv()
+            .range(any)
+            .await
+            .is_err_and(|error| error.message().contains("user name is empty"))
+    };
+    etcd.wait_until(is_refused).await;
+}
+
 #[tokio::test]
 async fn users_are_kept_and_a_denied_write_is_never_applied() {
     let etcd = Member::tuned(Etcd, "only").with_flags(&["--bcrypt-cost=4"]);
@@ -386,8 +398,9 @@ async fn users_are_kept_and_a_denied_write_is_never_applied() {
     }
     etcd.signal(Signal::TERM);
     etcd.wait();
-    etcd.start(&["--backend-batch-interval=1m"])
-        .run(Etcd, &["--user=app:a", "put", "own1", "last"]);
+    etcd.start(&["--backend-batch-interval=1m"]);
+    wait_for_refusal(&etcd).await;
+    etcd.run(Etcd, &["--user=app:a", "put", "own1", "last"]);
     etcd.kill();
     let ours = successor(&etcd);
     ours.start(IMPORT);
@@ -413,6 +426,7 @@ async fn users_are_kept_and_a_denied_write_is_never_applied() {
     ours.kill();
 
     etcd.start(&["--backend-batch-interval=1m"]);
+    wait_for_refusal(&etcd).await;
     put_foreign_key();
     etcd.kill();
     assert_refused_untouched(&successor(&etcd), ExitKind::Foreign, "may have been denied");

@@ -6,13 +6,15 @@ use quorate_cluster::ExitKind;
 use quorate_testkit::files::delete_dir;
 
 use super::{Ca, NODE_HOSTS, client_flags, https_cluster, wait_for_log, with_files};
-use crate::support::{Cluster, Engine, Node, Start, eventually};
+use crate::support::{Cluster, Engine, HOST, Node, Start, eventually, free_port};
 
 const READY: &str = "ready to serve client requests";
 
 /// Two clusters of one member each, and a function that makes their settings.
 fn two_clusters(ca: &Ca) -> ([Cluster; 2], impl Fn(&Cluster) -> Start) {
-    let clusters = [(); 2].map(|()| https_cluster(Engine::Embedded, 1, &client_flags(ca)));
+    let mut clusters = [(); 2].map(|()| https_cluster(Engine::Embedded, 1, &client_flags(ca)));
+    // At this address, the first member listens for callers before it first serves.
+    clusters[0].nodes[0].peer = format!("https://{HOST}:{}", free_port());
     let pair = ca.issue("peer", NODE_HOSTS);
     let settings = move |cluster: &Cluster| {
         with_files(cluster.start(&cluster.nodes[0]), &ca.own.cert, &pair)

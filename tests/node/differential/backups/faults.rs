@@ -15,7 +15,7 @@ use quorate_io::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_testkit::member::{Engine, Member, succeeded};
 use rustix::process::Signal;
 
-use super::support::{Backups, etcdctl, put};
+use super::support::{Backups, Job, etcdctl, put};
 
 pub const EACH_SECOND: &str = "--full-schedule=* * * * * *";
 /// Neither drills nor scheduled fulls, which would depend on the time of the test.
@@ -269,37 +269,50 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     assert!(!backups.path("out.db").exists());
 }
 
-#[tokio::test]
-async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_full() {
+/// A member with the key `a`, and a job that has stored a full before its write and a segment with it.
+async fn with_one_segment() -> (Member, Backups, Job, JobState) {
     let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     backups.expect("list", 3, "No backups were found");
     let job = backups.start(&live, QUIET);
     job.wait_for(1, 1);
     let state = job.wait_for(1, put(&live, "a", "1").await);
-    let segment = backups.objects(&state, "log").remove(0);
-    let content = fs::read(&segment).unwrap();
-    let is_replaced_after = |loss: &str| {
-        let gap_time = |it: &JobState| {
-            it.last_gap.as_ref().filter(|it| it.reason.starts_with(loss)).map(|it| it.time)
-        };
-        job.wait_until(|it| {
-            it.ready && gap_time(it).zip(it.last_full).is_some_and(|(gap, full)| full.time >= gap)
-        });
-        assert_eq!(backups.run("get a"), "a\n1\n");
-    };
-    fs::remove_file(&segment).unwrap();
-    is_replaced_after("the segment after revision 1 was deleted");
-    // The first full reaches the same revision again, but the second one may have other users.
-    fs::write(&segment, content).unwrap();
-    fs::remove_file(backups.objects(&state, "full").remove(1)).unwrap();
-    is_replaced_after("the full backup of revision 2 was deleted");
-    backups.assert_equal_to(&live);
+    (live, backups, job, state)
+}
 
-    let link = break_listing(&segment);
-    let failing = job.wait_until(|it| !it.problems.is_empty());
+#[track_caller]
+fn assert_replaced(backups: &Backups, job: &Job, loss: &str) {
+    job.wait_until(|state| {
+        let gap = state.last_gap.as_ref().filter(|gap| gap.reason.starts_with(loss));
+        state.ready && gap.zip(state.last_full).is_some_and(|(gap, full)| full.time >= gap.time)
+    });
+    assert_eq!(backups.run("get a"), "a\n1\n");
+}
+
+/// A job lists its objects every twelve seconds, and less often after a loss. So each case has a job
+/// of its own, and they all wait at the same time.
+#[tokio::test]
+async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_full() {
+    let (_live, without_segment, segment_job, state) = with_one_segment().await;
+    fs::remove_file(&without_segment.objects(&state, "log")[0]).unwrap();
+
+    // The first full reaches the same revision as the second, but that one has another role.
+    let (live, without_full, full_job, state) = with_one_segment().await;
+    etcdctl(&live, "role add app");
+
+    let (_live, unlisted, listing_job, unlisted_state) = with_one_segment().await;
+    let link = break_listing(&unlisted.objects(&unlisted_state, "log")[0]);
+
+    full_job.wait_until(|state| state.last_full.is_some_and(|full| full.revision == 2));
+    fs::remove_file(&without_full.objects(&state, "full")[1]).unwrap();
+
+    assert_replaced(&without_segment, &segment_job, "the segment after revision 1 was deleted");
+    assert_replaced(&without_full, &full_job, "the full backup of revision 2 was deleted");
+    without_full.assert_equal_to(&live);
+
+    let failing = listing_job.wait_until(|state| !state.problems.is_empty());
     assert!(!failing.ready && failing.problems["listing"].contains("cannot list"), "{failing:?}");
     fs::remove_file(link).unwrap();
-    job.wait_until(|it| it.ready);
+    listing_job.wait_until(|state| state.ready);
 }
 
 /// A full is decoded while its parts arrive, so the decoder meets damage before the checksum does.
@@ -360,6 +373,8 @@ async fn a_snapshot_does_not_wait_for_its_whole_timeout_if_the_member_falls_sile
     let client = Client::new(Duration::from_secs(600));
     client.status(&live.client).await.unwrap();
     live.signal(Signal::STOP);
+    // Nothing can arrive any more, so the client's timers may skip ahead.
+    tokio::time::pause();
     let call = tokio::time::timeout(Duration::from_secs(60), client.snapshot(&live.client));
     let result = call.await.expect("the call ends");
     assert!(matches!(result, Err(ClientError::Interrupted { .. })), "{result:?}");
