@@ -10,7 +10,7 @@
 //! `permit_validity_ms`. An observation that begins later sees what was done with the permit, and
 //! is acted on within `max_observation_age_ms`. The sum of the three is the *quiet time*.
 
-use quorate_cluster::{MemberId, Timestamp};
+use quorate_cluster::{Delays, MemberId, Timestamp};
 
 use super::step::{Step, StopReason};
 
@@ -69,6 +69,14 @@ impl Timing {
     /// neither raise the first two nor lower the third.
     pub const AGENTS: Timing =
         Timing { max_observation_age_ms: 1_500, permit_validity_ms: 2_000, quiet_ms: 5_000 };
+
+    /// The limits of agents with these delays, which are [`Timing::AGENTS`] outside of tests. The quiet
+    /// time is derived here, so that no test can shorten it alone.
+    pub fn of(delays: &Delays) -> Timing {
+        let Delays { max_observation_age_ms, permit_validity_ms, .. } = *delays;
+        let quiet_ms = 2 * max_observation_age_ms + permit_validity_ms;
+        Timing { max_observation_age_ms, permit_validity_ms, quiet_ms }
+    }
 
     /// Whether an agent may still act on an observation that began at `begun_at`.
     pub fn is_observation_fresh(self, begun_at: Timestamp, now: Timestamp) -> bool {
@@ -177,5 +185,15 @@ impl Authority {
     /// The member whose restart the agent permits to whoever asks at this time.
     pub fn shown_permit(&self, now: Timestamp) -> Option<MemberId> {
         self.permit.filter(|it| now <= it.shown_until).map(|it| it.member)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_delays_give_the_limits_of_all_releases() {
+        assert_eq!(Timing::of(&Delays::default()), Timing::AGENTS);
     }
 }

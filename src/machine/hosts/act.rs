@@ -20,14 +20,14 @@ use super::pages::page::NodePage;
 use super::spec::HostSpec;
 use crate::machine::nodes::existing_member::find_existing_member;
 
-const TIMING: Timing = Timing::AGENTS;
 /// How long a new agent without a quorum waits for all pages before it starts its node. If the
 /// whole home was put back from a copy, only the other agents know that its data is old (safety
 /// 34).
 const PAGES_TIMEOUT_MS: u64 = 3_000;
-/// How long an agent serves its page before it draws a founding. The agents of an existing cluster
-/// ask every second, and this host's file may be too old to have their addresses (safety 28).
-const LISTEN_BEFORE_FOUNDING_MS: u64 = 1_200;
+/// How much longer than an idle pause an agent serves its page before it draws a founding. The agents
+/// of an existing cluster ask after each pause, and this host's file may be too old to have their
+/// addresses (safety 28).
+const LISTEN_MARGIN_MS: u64 = 200;
 
 impl HostAgent {
     /// The next step of the cluster, as this agent sees it.
@@ -68,13 +68,14 @@ impl HostAgent {
     ) -> Result<(), Outcome> {
         let survey = &observation.survey;
         let now = Clock.steady_now();
+        let timing = Timing::of(&self.observer.spec().wanted.delays);
 
         let authorize_as_lead = || {
             if survey.leading_term().is_some() && !observation.is_spec_committed {
                 return Err(not_now("the agents of most voters do not confirm the current spec"));
             }
             let authority = &mut self.observer.source.lock().authority;
-            let authorized = authority.authorize(TIMING, step, survey.begun_at, now);
+            let authorized = authority.authorize(timing, step, survey.begun_at, now);
             authorized.map_err(|delay| not_now(delay.to_string()))
         };
         let check_own_node = || match step_for_this_host(survey, step) {
@@ -96,7 +97,7 @@ impl HostAgent {
                     return Err(not_now("the agent on the leader's host has not permitted it yet"));
                 }
                 // The permit was read in this survey, so its limit is also that of the observation.
-                if !TIMING.is_permit_valid(survey.begun_at, now) {
+                if !timing.is_permit_valid(survey.begun_at, now) {
                     return Err(not_now(Delay::OldObservation.to_string()));
                 }
                 Ok(())
@@ -228,13 +229,12 @@ impl HostAgent {
             return Ok(refusal);
         }
 
+        let listen_ms = wanted.delays.idle_pause_ms + LISTEN_MARGIN_MS;
         let founding = match step {
             FoundingStep::Other(_) => return Ok(Outcome::Done),
             FoundingStep::Start(nodes, id) => return self.start_founders(nodes, *id).await,
             FoundingStep::Join(founding) => founding.clone(),
-            FoundingStep::Draw
-                if Clock.steady_now().since(self.started_at) < LISTEN_BEFORE_FOUNDING_MS =>
-            {
+            FoundingStep::Draw if Clock.steady_now().since(self.started_at) < listen_ms => {
                 return Ok(not_now(
                     "it first checks that no cluster of this name runs on the other hosts",
                 ));

@@ -551,7 +551,7 @@ impl HostAgent {
             serving: self.serving.clone(),
             unanswered: unanswered.collect(),
             clock_ms: None,
-            unattended_leader: self.leader_watch.unattended_leader(now),
+            unattended_leader: self.leader_watch.unattended_leader(&wanted.delays, now),
             problems,
             other_problems,
             tls_faults: self.services.tls_faults.clone(),

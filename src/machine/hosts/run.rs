@@ -201,12 +201,16 @@ impl Agent for Host {
             run.report_turn(&turn, spec, &observation.statuses(), &local.own_state());
         }
 
-        let pause = pause_after(&turn);
+        let delays = self.agent.observer().spec().wanted.delays;
+        let pause = pause_after(&turn, &delays);
         let now = turn.seen.now;
         let unchanged = self.last_step.take().filter(|(step, _)| *step == turn.step);
         let since = unchanged.map_or(now, |(_, since)| since);
         self.last_step = Some((turn.step, since));
-        if now.since(since) < LONG_WAIT_MS { pause } else { pause.max(LONG_WAIT_PAUSE) }
+
+        // A new host listens for one idle pause before it founds a cluster, so no pause is longer.
+        let long_pause = LONG_WAIT_PAUSE.min(Duration::from_millis(delays.idle_pause_ms));
+        if now.since(since) < LONG_WAIT_MS { pause } else { pause.max(long_pause) }
     }
 
     async fn stop(&mut self, run: &mut Run<'_>, _: StopSignals) -> Result<End, RunError> {

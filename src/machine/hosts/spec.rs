@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_agent::cluster_file::read_delays;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{
@@ -45,7 +46,7 @@ impl HostSpec {
     /// The spec is invalid, names no hosts, or is too long.
     pub fn new(cluster: &EtcdCluster) -> Result<HostSpec, SpecError> {
         let effective = EtcdCluster { spec: cluster.spec.succeeding(None), ..cluster.clone() };
-        let wanted = effective.resolve(&BTreeMap::new())?;
+        let wanted = Wanted { delays: read_delays()?, ..effective.resolve(&BTreeMap::new())? };
 
         let mut given = cluster.spec.clone();
         let is_paused = given.is_paused();

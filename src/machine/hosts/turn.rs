@@ -42,13 +42,14 @@ impl Executor for HostAgent {
         let leader = survey.leader().and_then(|member| survey.place_of(member));
         let urls =
             survey.places.iter().map(|(name, place)| (name.clone(), place.client_url.clone()));
+        let timing = Timing::of(&self.observer.spec().wanted.delays);
 
         Members {
             client: &self.local.client,
             endpoints: Vec::from_iter(leader.map(|place| place.client_url.clone())),
             client_urls: urls.collect(),
             lease: Some(Lease {
-                until: Timestamp(survey.begun_at.0 + Timing::AGENTS.max_observation_age_ms),
+                until: Timestamp(survey.begun_at.0 + timing.max_observation_age_ms),
                 quorum_read_ms: survey.quorum_read_ms,
             }),
             history: &mut self.observer.interpreter.history,

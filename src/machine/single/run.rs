@@ -220,7 +220,7 @@ impl Agent for Machine {
         run.report_turn(&turn, &self.spec.spec, &statuses, &self.executor.own_state());
         run.note_write(written, &mut self.executor.failures);
 
-        let pause = pause_after(&turn);
+        let pause = pause_after(&turn, &self.wanted.delays);
         self.observed = Some(turn.seen);
         pause
     }

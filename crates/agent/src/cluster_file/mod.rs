@@ -9,9 +9,9 @@ use std::fs::File;
 use std::io::{Read, stdin};
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::Wanted;
 use quorate_cluster::spec::{self, EtcdCluster};
 use quorate_cluster::text::{self, MAX_FILE_BYTES};
+use quorate_cluster::{Delays, Wanted};
 use sha1::{Digest, Sha1};
 
 use crate::home::RecordFile;
@@ -175,13 +175,7 @@ pub fn resolve_spec(
     }
 
     let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
-    // Tests shorten the planner's delays, as in `{"foreignMemberStartMs": 8000}`.
-    if let Ok(delays) = std::env::var("QUORATE_TEST_DELAYS") {
-        wanted.delays = serde_json::from_str(&delays).map_err(|error| RunError::Failed {
-            what: "QUORATE_TEST_DELAYS is not valid".to_owned(),
-            source: error.into(),
-        })?;
-    }
+    wanted.delays = read_delays().map_err(|error| BadInput(error.to_string()))?;
     wanted.follow_default_quota(&spec.spec, recorded.and_then(RecordFile::default_quota_bytes));
     wanted.is_restored |= recorded.is_some_and(|recorded| recorded.recovery.is_some());
 
@@ -189,6 +183,20 @@ pub fn resolve_spec(
         recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));
     record_file.ports = ports;
     Ok((wanted, record_file))
+}
+
+/// The delays of this process. Tests shorten them with `QUORATE_TEST_DELAYS`, as in
+/// `{"foreignMemberStartMs": 8000}`.
+///
+/// # Errors
+///
+/// The variable is set and is not valid.
+pub fn read_delays() -> Result<Delays, spec::SpecError> {
+    const VARIABLE: &str = "QUORATE_TEST_DELAYS";
+
+    let Ok(json) = std::env::var(VARIABLE) else { return Ok(Delays::default()) };
+    serde_json::from_str(&json)
+        .map_err(|error| spec::SpecError::at(VARIABLE, error.to_string(), "unset this variable"))
 }
 
 /// Checks the addresses of a cluster that runs on this machine alone. Callers make this check

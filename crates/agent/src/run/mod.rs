@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::spec::ClusterSpec;
-use quorate_cluster::{NodeName, Process, Wanted, with_causes};
+use quorate_cluster::{Delays, NodeName, Process, Wanted, with_causes};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
@@ -39,8 +39,8 @@ const STEP_PAUSE: Duration = Duration::from_millis(10);
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
 /// The pause while the quota is filling so fast that a compaction may soon be due.
 const FILLING_PAUSE: Duration = Duration::from_millis(250);
-/// The pause after a turn that had nothing to do or that failed.
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a turn that failed.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writing what other commands read of this `up`.
 const STATE_FILES: Work = Work("state files");
@@ -192,7 +192,7 @@ impl<'a> Run<'a> {
                 Ok(turn) => {
                     self.announce_failures(&turn.failures, A::DESPITE_FAILURE);
                     let least =
-                        if turn.has_failed(Work::STEP) { IDLE_PAUSE } else { Duration::ZERO };
+                        if turn.has_failed(Work::STEP) { FAILURE_PAUSE } else { Duration::ZERO };
                     agent.finish_turn(self, turn).max(least)
                 }
                 Err(error @ (RunError::BadInput(_) | RunError::AddressInUse(_))) => {
@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
                 // A failed turn needs no cleanup, because the next one observes the cluster again.
                 Err(error) => {
                     self.report_failed_observation(agent, error);
-                    IDLE_PAUSE
+                    FAILURE_PAUSE
                 }
             };
 
@@ -396,11 +396,12 @@ fn keeps_own_node_off(turn: &Turn, problem: &Problem) -> bool {
 }
 
 /// How long to wait between this turn and the next one.
-pub fn pause_after(turn: &Turn) -> Duration {
+pub fn pause_after(turn: &Turn, delays: &Delays) -> Duration {
+    let idle_pause = Duration::from_millis(delays.idle_pause_ms);
     match (&turn.step, &turn.outcome) {
         (Step::Done, _) if turn.report.health == ClusterHealth::Working => WAIT_PAUSE,
         (Step::Done | Step::Blocked { .. }, Outcome::Done) => {
-            if turn.seen.upkeep.compaction.is_imminent { FILLING_PAUSE } else { IDLE_PAUSE }
+            if turn.seen.upkeep.compaction.is_imminent { FILLING_PAUSE } else { idle_pause }
         }
         (Step::Wait { .. }, _) | (_, Outcome::NotNow(_)) => WAIT_PAUSE,
         _ => STEP_PAUSE,

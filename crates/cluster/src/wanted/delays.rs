@@ -1,10 +1,10 @@
-//! The delays of the planner that no field of the spec sets.
+//! The delays of the planner and of the agents that no field of the spec sets.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-/// How long the planner waits before it concludes something, in milliseconds. Only tests of real
-/// clusters change these, so that they do not wait a real minute.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+/// How long the planner and the agents wait, in milliseconds. Only tests of real clusters change
+/// these, so that they do not wait a real minute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Delays {
     /// How long after a failed start the node is started again, if the reason can pass without a
@@ -25,6 +25,16 @@ pub struct Delays {
     pub outdated_founding_ms: u64,
     /// A voter that is unhealthy for less than this is expected back, as in a rolling restart.
     pub brief_absence_ms: u64,
+    /// The pause of `quorate up` after a turn that had nothing to do.
+    pub idle_pause_ms: u64,
+    /// How long after the beginning of an observation the agent of a host may act on it. The lead
+    /// agent's quiet time follows from this and the next one, so all hosts need the same (safety 30).
+    pub max_observation_age_ms: u64,
+    /// How long the lead agent's permit for a restart is valid.
+    pub permit_validity_ms: u64,
+    /// How long the leader may be without a working agent before another node takes the leadership.
+    /// A restart of the agent takes less.
+    pub unattended_leader_ms: u64,
 }
 
 impl Default for Delays {
@@ -37,6 +47,10 @@ impl Default for Delays {
             loss_report_ms: 10_000,
             outdated_founding_ms: 10_000,
             brief_absence_ms: 60_000,
+            idle_pause_ms: 1_000,
+            max_observation_age_ms: 1_500,
+            permit_validity_ms: 2_000,
+            unattended_leader_ms: 10_000,
         }
     }
 }

@@ -36,7 +36,7 @@ pub struct Wanted {
     pub options: EngineOptions,
     /// Which repairs `quorate up` and the operator make without a person, and how soon.
     pub remediation: RemediationLimits,
-    /// How long the planner waits where the spec has no field for it.
+    /// How long the planner and the agents wait where the spec has no field for it.
     pub delays: Delays,
     /// What is done to keep room in the members' stores.
     pub upkeep: UpkeepPolicy,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub use founding::{FoundingHost, FoundingSituation, FoundingStep};
 use quorate_cluster::{NodeName, Observed, Process, Wanted, WantedNode};
 pub use rejoin::{RejoinVerdict, ServingRecovery, judge_rejoin};
-pub use takeover::{AgentState, UNATTENDED_LEADER_DWELL_MS, choose_new_leader};
+pub use takeover::{AgentState, choose_new_leader};
 
 use crate::{Step, WaitReason, hold_for_old_releases};
 

@@ -3,8 +3,8 @@
 
 use quorate_cluster::{MemberId, quorum};
 
-/// How long the leader may be without a working agent. A restart of the agent takes less.
-pub const UNATTENDED_LEADER_DWELL_MS: u64 = 10_000;
+/// An agent that has completed no observation for this long hangs, or fails in each turn.
+const STALLED_AGENT_MS: u64 = 10_000;
 
 /// What the page of an agent shows of its work.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub struct AgentState {
 impl AgentState {
     /// Whether the agent could do the work of the lead agent.
     pub fn can_lead(self, voters: usize) -> bool {
-        self.observation_age_ms <= UNATTENDED_LEADER_DWELL_MS
+        self.observation_age_ms <= STALLED_AGENT_MS
             && self.has_newest_spec
             && self.voters_read >= voters.div_ceil(2)
     }

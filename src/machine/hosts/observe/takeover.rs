@@ -1,8 +1,8 @@
 //! Reads from the agents' pages whether the leader has a working agent, and who could take over.
 
-use quorate_cluster::{MemberId, Timestamp};
+use quorate_cluster::{Delays, MemberId, Timestamp};
 use quorate_plan::Step;
-use quorate_plan::hosts::{AgentState, UNATTENDED_LEADER_DWELL_MS, choose_new_leader};
+use quorate_plan::hosts::{AgentState, choose_new_leader};
 
 use super::survey::Survey;
 
@@ -23,9 +23,9 @@ impl LeaderWatch {
     }
 
     /// The leader, if it has been without a working agent for too long.
-    pub(crate) fn unattended_leader(&self, now: Timestamp) -> Option<MemberId> {
+    pub(crate) fn unattended_leader(&self, delays: &Delays, now: Timestamp) -> Option<MemberId> {
         let (leader, since) = self.unattended?;
-        (now.since(since) >= UNATTENDED_LEADER_DWELL_MS).then_some(leader)
+        (now.since(since) >= delays.unattended_leader_ms).then_some(leader)
     }
 }
 
@@ -56,4 +56,19 @@ pub(crate) fn takeover_step(survey: &Survey) -> Option<Step> {
 
     let to = choose_new_leader(candidates, voters.len(), reports)?;
     survey.is_own(survey.place_of(to)?).then_some(Step::MoveLeader { from: leader, to })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_is_reported_after_ten_seconds_without_a_working_agent() {
+        let leader = MemberId(7);
+        let watch = LeaderWatch { unattended: Some((leader, Timestamp(1_000))) };
+        let reported_at = |now| watch.unattended_leader(&Delays::default(), Timestamp(now));
+
+        assert_eq!(reported_at(10_999), None);
+        assert_eq!(reported_at(11_000), Some(leader));
+    }
 }
