@@ -16,8 +16,9 @@ use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, Ids, Lab, leads, require, wait_for};
+use crate::lab::{Ids, Lab, REMEDIATION_DELAY, leads, require, wait_for};
 use crate::remedies::Site;
+use crate::turns::outlast;
 
 on_both_engines![
     #[ignore = "for `make torture`"]
@@ -36,8 +37,8 @@ on_both_engines![
 on_embedded![
     #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
     hosts_of_the_former_release_are_upgraded_one_after_the_other,
-    #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
-    one_machine_of_the_former_release_stays_open_to_its_clients,
+    #[ignore = "needs the program of a release before that in QUORATE_TOO_OLD: `make upgrade`"]
+    one_machine_of_a_too_old_release_stays_open_to_its_clients,
     #[ignore = "needs QUORATE_FORMER, and a release before that in QUORATE_TOO_OLD: `make upgrade`"]
     an_agent_among_hosts_of_a_too_old_release_restarts_nothing,
 ];
@@ -49,7 +50,7 @@ on_etcd![
 
 fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("unhealthySeconds: 10");
+        lab.shorten_remediation("unhealthySeconds");
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, orphan, _] = lab.leader_first();
         let node = orphan.node();
@@ -59,7 +60,7 @@ fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back(engine: Engine)
         leader.reports("the dead agent", |it| {
             it.code == Some(3) && it.host(&orphan.name)["answers"] == false
         });
-        sleep(3 * A_WHILE);
+        outlast(&lab.agents(), REMEDIATION_DELAY + lab.quiet_time(), || ());
         assert_eq!((orphan.node(), &lab.ids()), (node, &ids));
 
         orphan.start_agent(&[]);
@@ -71,6 +72,8 @@ fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back(engine: Engine)
 
 fn a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
+        lab.set_delays(|delays| delays.unattended_leader_ms = 3_000);
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
         let processes = lab.node_processes();
@@ -111,7 +114,7 @@ fn another_agent_finishes_the_work_of_a_frozen_lead_agent(engine: Engine) {
         let after = wait_for("the others to finish", || lab.ready_voters());
 
         lead.signal(Signal::CONT);
-        lab.stays(&after, A_WHILE);
+        lab.stays(&after);
         assert_eq!(lab.replaced(&ids, &[lost]), after);
         lab.verify(writer).none_failed();
     });
@@ -132,7 +135,9 @@ fn freeze_with_a_permit<'a>(lab: &'a Lab, ids: &Ids) -> (&'a Host, String) {
         });
         agent.signal(Signal::STOP);
         // The permit expires meanwhile, and a node that has got its signal ends.
-        sleep(Duration::from_secs(4));
+        let mut others = lab.agents();
+        others.retain(|other| other.name != host.name);
+        outlast(&others, lab.quiet_time(), || ());
         if host.node() == node && host.connect(2379).is_ok() {
             return (host, setting);
         }
@@ -153,7 +158,7 @@ fn an_agent_that_was_frozen_with_a_permit_asks_again(engine: Engine) {
         other.power_off();
         let node = frozen.node();
         frozen.agent().signal(Signal::CONT);
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         assert_eq!(frozen.node(), node, "the node was stopped with an expired permit");
 
         other.boot();
@@ -165,7 +170,7 @@ fn an_agent_that_was_frozen_with_a_permit_asks_again(engine: Engine) {
 
 fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("unhealthySeconds: 10");
+        lab.shorten_remediation("unhealthySeconds");
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
         leader.close_port(2378);
@@ -175,10 +180,10 @@ fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps(engin
         leader.reports("its own closed port", |it| {
             it.code == Some(3) && it.problem("HostUnreachable", &leader.name).is_object()
         });
-        lab.stays(&ids, 3 * A_WHILE);
+        lab.stays_beyond_remediation(&ids);
         second.close_port(2378);
         third.close_port(2378);
-        lab.stays(&ids, 3 * A_WHILE);
+        lab.stays_beyond_remediation(&ids);
         let printed = lab.three().map(Host::printed).concat();
         let is_move = |line: &&str| line.contains("  move the lead") && !line.contains("not now");
         assert!(printed.lines().filter(is_move).count() <= 1, "the leadership flaps");
@@ -209,7 +214,7 @@ fn restarts_each_node_once(lab: &Lab, cause: impl FnOnce()) {
     cause();
     lab.rolled(|host| host.node().is_some_and(|node| !before.contains(&Some(node))));
     lab.healed();
-    lab.stays(&ids, A_WHILE);
+    lab.stays(&ids);
     lab.verify(writer).none_failed();
 }
 
@@ -238,10 +243,11 @@ fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time(engine: Engine
     });
 }
 
-fn one_machine_of_the_former_release_stays_open_to_its_clients(engine: Engine) {
+/// All members stop with `quorate up`, so the cluster can skip a release.
+fn one_machine_of_a_too_old_release_stays_open_to_its_clients(engine: Engine) {
     in_lab(engine, |lab| {
         let program = lab.dir.join("quorate");
-        replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
+        replace(&program, std::env::var_os("QUORATE_TOO_OLD").expect("QUORATE_TOO_OLD"));
         lab.edit(|spec| spec.rollout.clear());
         let [machine, second, third] = lab.three();
         machine.write_file(&lab.yaml().replace(PLAIN_TEXT, ""));
@@ -275,8 +281,7 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
         let program = lab.dir.join("quorate");
         replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
         lab.edit(|spec| spec.rollout.clear());
-        // The file has no `tls`, which this release would refuse for a new cluster.
-        let file = lab.yaml().replace(PLAIN_TEXT, "");
+        let file = lab.yaml();
         for host in lab.three() {
             host.install(&file);
         }
@@ -286,10 +291,9 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
         // In this order, lead agents of both releases have to permit a restart.
         let [leader, first, last] = lab.leader_first::<3>();
         for host in [first, leader, last] {
-            // An agent of the former release would ignore a request for the spec in force.
+            // Lead agents of both releases grant a request for the spec in force.
             let applied = host.quorate_on("apply", &file);
             assert_eq!(applied.code, Some(0), "{applied:?}");
-            assert!(applied.text().contains("the previous release"), "{applied:?}");
 
             let before = host.node();
             host.stop_agent();
@@ -302,8 +306,6 @@ fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) 
         assert_eq!(lab.healed(), ids);
         let applied = first.quorate_on("apply", &file);
         assert_eq!(applied.code, Some(0), "{applied:?}");
-        assert!(!applied.text().contains("the previous release"), "{applied:?}");
-        first.reports("the open ports", |status| status.mentions("without a certificate"));
 
         last.install(&file);
         lab.replaced(&ids, &[last]);
@@ -316,6 +318,7 @@ fn an_agent_among_hosts_of_a_too_old_release_restarts_nothing(engine: Engine) {
         let program = lab.dir.join("quorate");
         replace(&program, std::env::var_os("QUORATE_TOO_OLD").expect("QUORATE_TOO_OLD"));
         lab.edit(|spec| spec.rollout.clear());
+        // The file has no `tls`, which this release would refuse for a new cluster.
         let file = lab.yaml().replace(PLAIN_TEXT, "");
         for host in lab.three() {
             host.install(&file);
@@ -330,9 +333,9 @@ fn an_agent_among_hosts_of_a_too_old_release_restarts_nothing(engine: Engine) {
         for host in lab.three() {
             host.stop_agent();
             host.start_agent(&[]);
-            host.reports("the refusal", |status| status.mentions("install Quorate 0.4"));
+            host.reports("the refusal", |status| status.mentions("install Quorate 0.5"));
         }
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
 
         assert_eq!(lab.three().map(Host::node), nodes);
         assert_eq!(lab.ids(), ids);
@@ -351,6 +354,12 @@ fn an_agent_among_hosts_of_a_too_old_release_restarts_nothing(engine: Engine) {
             }
         });
         assert_eq!(lab.healed(), ids);
+
+        // The cluster keeps the defaults of its bootstrap, also for a host that is installed again.
+        let [_, first, last] = lab.leader_first::<3>();
+        first.reports("the open ports", |status| status.mentions("without a certificate"));
+        last.install(&file);
+        lab.replaced(&ids, &[last]);
 
         let written = writer.stop();
         verify_at(&lab.endpoints(), &written);
