@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::adoption::{NOBODY, etcd, power_on_with_systemd, release, user_of_etcd};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
+use crate::lab::{CLUSTER, Ids, Lab, require, wait_for};
 
 on_etcd![
     #[ignore = "for `make torture`"]
@@ -457,8 +457,8 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
             .replace("  hosts:", "  hosts:\n    certificateCopies: [{directory: /etc/patroni}]");
         first.quorate_on("apply", &own).ok();
         first.reports("the hosts without the CA", |it| it.mentions("quorate create-ca"));
-        // A stage that was begun too early would take some seconds to restart its first member.
-        thread::sleep(A_WHILE);
+        // A stage that was begun too early would need a permit to restart its first member.
+        lab.outlast_quiet_time();
         assert_eq!(hosts.map(etcd), processes);
         for host in hosts {
             write_whole(&host.ca_file(), &ca);
@@ -470,7 +470,8 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
         second.shell(&format!("{read}; cp tls.crt former; ! setpriv --reuid {NOBODY} cat tls.key"));
         delete_dir_if_exists(&second.home().join("tls/client"));
         second.shell(&format!(
-            "while cmp /etc/patroni/tls.crt /etc/patroni/former; do sleep 1; done; sleep 1; {read}"
+            "while cmp /etc/patroni/tls.crt /etc/patroni/former; do sleep 0.2; done
+             until {read}; do sleep 0.2; done"
         ));
 
         first.quorate_on("apply", &file).ok();

@@ -13,7 +13,7 @@ use quorate_testkit::process::Process;
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, nodes, require, wait_for};
+use crate::lab::{CLUSTER, Ids, Lab, nodes, require, wait_for};
 use crate::remedies::Site;
 
 on_etcd![
@@ -123,6 +123,7 @@ pub(crate) fn release(lab: &Lab) {
 
 fn a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (set_up_by_hand(lab), lab.writer());
         let file = adopt(lab, &[]);
         assert!(file.contains("2a787c81fe23f900"), "{file}");
@@ -187,7 +188,7 @@ fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing(engine: Eng
             if at == 0 {
                 third.start_agent(&[]);
             }
-            lab.runs_nothing(A_WHILE / 2);
+            lab.runs_nothing();
         }
         assert_eq!(lab.three().map(etcd), processes);
         for host in lab.three() {
@@ -214,7 +215,7 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         emptied.shell("umount /var/lib/etcd");
         emptied.start_agent(&[]);
         leader.reports("the missing disk", |it| it.mentions("/var/lib/etcd is not mounted"));
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
         emptied.shell("mount --bind /var/lib/disk /var/lib/etcd");
         assert_eq!(lab.healed(), ids);
         delete_dir_if_exists(&emptied.disk().join("var/disk").join(&emptied.name));
@@ -234,7 +235,7 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         let refused = reinstalled.quorate(&["down", "--delete-data", "-y"]);
         assert!(refused.stderr.contains("systemd runs"), "{}", refused.text());
         etcd(emptied).unwrap().kill_9();
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
         assert_eq!(etcd(emptied), None);
 
         emptied.shell(&format!(

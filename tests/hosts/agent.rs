@@ -1,5 +1,6 @@
 //! Quorate on a host: its cluster file, agent and node, and what they report.
 
+use std::error::Error;
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::lab::{require, wait_for};
+use crate::turns::METRICS_PORT;
 
 /// Stands in for systemd, and restarts an agent that fails. Only the first agent aborts.
 const SERVICE: &str = r#"while :; do
@@ -53,6 +55,24 @@ impl Status {
     }
 }
 
+fn connect(address: &str, port: u16) -> std::io::Result<TcpStream> {
+    let address = SocketAddr::new(address.parse().unwrap(), port);
+    TcpStream::connect_timeout(&address, Duration::from_secs(3))
+}
+
+/// The body of a page that is served in plain text.
+pub(crate) fn http_get(address: &str, port: u16, path: &str) -> Result<String, Box<dyn Error>> {
+    let mut stream = connect(address, port)?;
+    stream.set_read_timeout(Some(Duration::from_secs(3)))?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: lab\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    let (_, body) = answer.split_once("\r\n\r\n").ok_or("no body")?;
+    Ok(body.to_owned())
+}
+
 impl Host {
     pub(crate) fn write_file(&self, text: &str) {
         write_whole(&self.disk().join("etc/cluster.yaml"), text);
@@ -84,6 +104,7 @@ impl Host {
         command.args(["setsid", "--fork", "sh", "-c", SERVICE, "service"]);
         command.arg(self.lab_dir.join("quorate")).args(["up", "-f"]);
         command.arg(self.lab_dir.join("etc/cluster.yaml")).args(&*self.up_arguments.borrow());
+        command.env("QUORATE_METRICS_LISTEN", format!("0.0.0.0:{METRICS_PORT}"));
         command.envs(self.variables.borrow().clone()).envs(variables.iter().copied());
         choose_client_threads(&mut command);
         assert!(command.stdout(log.try_clone().unwrap()).stderr(log).status().unwrap().success());
@@ -148,18 +169,12 @@ impl Host {
     }
 
     pub(crate) fn connect(&self, port: u16) -> std::io::Result<TcpStream> {
-        let address = SocketAddr::new(self.address().parse().unwrap(), port);
-        TcpStream::connect_timeout(&address, Duration::from_secs(3))
+        connect(&self.address(), port)
     }
 
     /// The agent's page.
-    pub(crate) fn page(&self) -> Result<Value, Box<dyn std::error::Error>> {
-        let mut stream = self.connect(2378)?;
-        stream.set_read_timeout(Some(Duration::from_secs(3)))?;
-        stream.write_all(b"GET /host HTTP/1.1\r\nHost: lab\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(serde_json::from_str(answer.split_once("\r\n\r\n").ok_or("no body")?.1)?)
+    pub(crate) fn page(&self) -> Result<Value, Box<dyn Error>> {
+        Ok(serde_json::from_str(&http_get(&self.address(), 2378, "/host")?)?)
     }
 
     /// What all agents of this host have printed.

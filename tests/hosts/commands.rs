@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_testkit::commands::{HISTORY, Reach, check_column};
@@ -14,8 +13,9 @@ use quorate_testkit::{on_both_engines, on_embedded, wire};
 
 use crate::apart::in_lab;
 use crate::distance::found;
-use crate::lab::{A_WHILE, CLUSTER, leads, require, wait_for};
+use crate::lab::{CLUSTER, leads, require, wait_for};
 use crate::remedies::Site;
+use crate::turns::wait_for_turns;
 
 on_both_engines![
     status_and_plan_cover_the_cluster_and_down_concerns_one_host,
@@ -39,6 +39,7 @@ on_embedded![each_command_does_on_a_host_what_the_manual_says];
 
 fn each_command_does_on_a_host_what_the_manual_says(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let [store, dir] = ["store", "files"].map(|it| lab.dir.join(it));
         fs::create_dir(&store).and_then(|()| fs::create_dir(&dir)).unwrap();
         let store = format!("store: {{path: {}}}", store.display());
@@ -70,6 +71,7 @@ fn each_command_does_on_a_host_what_the_manual_says(engine: Engine) {
 
 fn status_and_plan_cover_the_cluster_and_down_concerns_one_host(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         let processes = lab.node_processes();
@@ -150,6 +152,7 @@ fn a_cluster_that_was_deleted_on_every_host_can_be_founded_again(engine: Engine)
 
 fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let ids = lab.found();
         let [_, second, third] = lab.leader_first();
         second.quorate(&["replace", &third.name, "-y"]).ok();
@@ -210,7 +213,7 @@ fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files(engine: E
             host.boot();
         }
         lab.healed();
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
         assert!(lab.three().iter().all(|host| host.runs_with(&setting)));
         lab.verify(writer);
     });
@@ -261,6 +264,7 @@ fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
         let ids = lab.found();
         let [leader, second, slow] = lab.leader_first();
         let (agent, old_member, endpoints) = (slow.agent(), ids[&slow.name], [leader.endpoint()]);
+        let witness = second.address();
         agent.signal(Signal::STOP);
         let said = thread::scope(|scope| {
             scope.spawn(|| {
@@ -268,8 +272,9 @@ fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
                     let list = wire::vouched_list(&endpoints)?;
                     require(list.members.iter().all(|it| it.id != old_member), list.members)
                 });
-                // The command finds the agent silent at least once after the removal.
-                thread::sleep(Duration::from_secs(2));
+                // The command asks as often as the agent beside it, and so finds the slow one silent
+                // at least once after the removal.
+                wait_for_turns(witness, 4);
                 agent.signal(Signal::CONT);
             });
             second.quorate(&["replace", &slow.name, "-y"]).ok()
@@ -281,6 +286,7 @@ fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
 
 fn bad_input_to_a_running_cluster_is_refused_and_changes_nothing(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, third] = lab.three();
         let (agent, processes) = (first.agent(), lab.node_processes());
@@ -304,7 +310,7 @@ fn bad_input_to_a_running_cluster_is_refused_and_changes_nothing(engine: Engine)
             host.write_file(&strangers);
             first.reports("the wrong file", |it| it.host(&host.name)["file"] == "invalid");
         }
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
         assert_eq!((first.agent(), lab.node_processes()), (agent, processes));
         lab.write_files();
         lab.verify(writer).none_failed();

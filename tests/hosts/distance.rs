@@ -12,6 +12,7 @@ use crate::moves::start_source;
 use crate::security::{install, with_fields};
 
 on_embedded![
+    #[ignore = "slow, so the release check runs it"]
     distant_hosts_are_founded_and_repaired,
     #[ignore = "for `make torture`"]
     a_distant_standby_is_promoted,

@@ -13,7 +13,7 @@ use quorate_testkit::{on_embedded, wire};
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, Lab, fill, require, wait_for};
+use crate::lab::{Lab, fill, require, wait_for};
 
 on_embedded![
     #[ignore = "measures for some minutes, and needs a quiet machine"]
@@ -65,7 +65,7 @@ fn found(lab: &Lab) -> f64 {
 fn measure_idle_agents(lab: &Lab) {
     let revision = || wait_for("a read", || wire::linear_revision(&lab.endpoints()));
     let float = |number: u64| f64::from(u32::try_from(number).unwrap());
-    sleep(A_WHILE);
+    lab.outlast_quiet_time();
     let before = revision();
     let agents = lab.three().map(Host::agent).map(|agent| (agent, agent.cpu_ticks()));
     sleep(IDLE_TIME);
@@ -81,7 +81,7 @@ fn measure_idle_agents(lab: &Lab) {
 fn measure_repair(lab: &Lab, what: &str, at: usize, harm: impl Fn(&Host)) {
     let sample = |_| {
         // The waits that follow the former repair are not to be counted for this one.
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         let (ids, writer) = (lab.healed(), lab.writer());
         let host = lab.leader_first::<3>()[at];
         harm(host);

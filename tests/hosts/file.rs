@@ -1,7 +1,6 @@
 //! Changes of the cluster file: which file counts, and how the cluster follows it.
 
 use std::cell::Cell;
-use std::thread::sleep;
 
 use quorate_io::clock::Clock;
 use quorate_testkit::etcdctl::etcdctl;
@@ -12,7 +11,7 @@ use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
-use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
+use crate::lab::{nodes, require, wait_for};
 use crate::remedies::Site;
 
 on_both_engines![
@@ -39,6 +38,7 @@ on_both_engines![
 
 fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
         third.write_file(&lab.yaml().replace("clientPorts", "clientProts"));
@@ -64,7 +64,7 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine
             files == ["proposed", "in-force", "invalid"]
                 && status.host(&leader.name)["votesMissing"] == 1
         });
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
 
         second.write_file(&lab.yaml());
         lab.rolled(|host| host.runs_with(&setting));
@@ -76,6 +76,7 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine
 
 fn the_last_of_quick_edits_and_applies_wins(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         lab.found();
         let [leader, second, slow] = lab.leader_first();
         // This setting restarts no member, so each spec is in force at once.
@@ -170,7 +171,7 @@ fn the_old_file_of_a_restored_image_has_no_vote(engine: Engine) {
         leader.write_file(&lab.yaml());
         restored.write_file(&lab.yaml());
         lab.rolled(|host| host.runs_with(&setting));
-        sleep(REMEMBERED);
+        lab.remembers_writes();
 
         // Most hosts now have the old file, and only the others know that this data is old.
         restored.restore(&restored.disk());
@@ -179,7 +180,7 @@ fn the_old_file_of_a_restored_image_has_no_vote(engine: Engine) {
         leader.reports("two old files", |status| {
             [restored, stale].iter().all(|host| status.host(&host.name)["file"] == "differs")
         });
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
         assert!(lab.three().iter().all(|host| host.runs_with(&setting)));
         lab.verify(writer).none_failed();
     });
@@ -195,7 +196,7 @@ fn growth_waits_while_a_host_is_silent(engine: Engine) {
         for host in &lab.hosts[3..] {
             host.install(&lab.yaml());
         }
-        lab.stays(&ids, 2 * A_WHILE);
+        lab.stays(&ids);
         silent.boot();
         lab.replaced(&ids, &[]);
         lab.verify(writer).none_failed();
@@ -204,6 +205,7 @@ fn growth_waits_while_a_host_is_silent(engine: Engine) {
 
 fn a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, _, dead, alive] = &lab.hosts;
         let history = History::start(&[first.endpoint()]);
@@ -270,7 +272,7 @@ fn the_old_hosts_can_correct_wrong_addresses_of_new_ones(engine: Engine) {
             host.write_file(&wrong);
         }
         lab.hosts[0].reports("the silent hosts", |it| it.host("etcd5")["answers"] == false);
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
 
         // Two files are most of the voters' hosts, but not most of the five that are listed.
         for host in &lab.hosts[..2] {
@@ -320,7 +322,7 @@ fn hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back(e
         let [leader, second, absent] = lab.leader_first();
         absent.power_off();
         leader.quorate_on("apply", &lab.yaml()).ok();
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         leader.power_off();
         second.power_off();
         for host in lab.three() {
@@ -336,7 +338,7 @@ fn a_node_is_restarted_while_the_spec_in_force_has_a_typo_in_its_address(engine:
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, third] = lab.three();
         first.quorate_on("apply", &lab.yaml().replace(".212", ".222")).ok();
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         let killed = third.node();
         third.signal_engine(Signal::KILL);
         wait_for("the same member in a new process", || {

@@ -1,20 +1,17 @@
 //! The founding of a cluster, which needs every host, and the input that must not lead to one.
 
 use std::fs;
-use std::thread::sleep;
-use std::time::Duration;
 
 use quorate_testkit::files::copy_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::spec::PLAIN_TEXT;
-use quorate_testkit::wait::throughout;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, CLUSTER, Lab, nodes, require, wait_for};
+use crate::lab::{CLUSTER, Lab, nodes, require, wait_for};
 
 on_both_engines![
     all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile,
@@ -34,11 +31,9 @@ on_both_engines![
     no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one,
 ];
 
-/// Longer than a founding takes once all agents answer.
-const A_MOMENT: Duration = Duration::from_secs(3);
-
 fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let [first, second, late] = lab.three();
         for host in [second, first] {
             host.install(&lab.yaml());
@@ -49,7 +44,7 @@ fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile(engine: Engine)
                 it.code == Some(4) && it.host("etcd3")["answers"] == false
             });
         }
-        lab.runs_nothing(A_MOMENT);
+        lab.founds_nothing();
 
         let before = second.reports("a host ID", |it| it.host("etcd1")["hostId"].is_string());
         first.install(&lab.yaml());
@@ -65,6 +60,7 @@ fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile(engine: Engine)
 
 fn nothing_starts_while_a_file_differs_or_is_of_another_cluster(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let [first, second, odd] = lab.three();
         first.install(&lab.yaml());
         second.install(&lab.yaml());
@@ -72,7 +68,7 @@ fn nothing_starts_while_a_file_differs_or_is_of_another_cluster(engine: Engine) 
         first.prints("strangers");
         second.prints("strangers");
         odd.prints(CLUSTER);
-        lab.runs_nothing(A_MOMENT);
+        lab.founds_nothing();
 
         let marks = lab.three().map(|host| (host, host.printed().len()));
         odd.install(&lab.yaml().replace("4001", "4002"));
@@ -80,7 +76,7 @@ fn nothing_starts_while_a_file_differs_or_is_of_another_cluster(engine: Engine) 
             host.prints_after(mark, "file");
         }
         first.reports("whose file differs", |it| it.host("etcd3")["file"] == "differs");
-        lab.runs_nothing(A_MOMENT);
+        lab.founds_nothing();
 
         let mut reordered = lab.spec();
         reordered.nodes.reverse();
@@ -109,12 +105,13 @@ fn an_address_that_is_nobodys_and_a_missing_choice_of_tls_are_named_and_can_be_c
     engine: Engine,
 ) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let hosts @ [first, second, third] = lab.three();
         for host in [first, second] {
             host.install(&lab.yaml().replace(&third.address(), "192.168.2.221"));
             host.prints("192.168.2.221");
         }
-        lab.runs_nothing(A_MOMENT);
+        lab.founds_nothing();
 
         let without_choice = lab.yaml().replace(PLAIN_TEXT, "");
         first.write_file(&without_choice);
@@ -126,7 +123,7 @@ fn an_address_that_is_nobodys_and_a_missing_choice_of_tls_are_named_and_can_be_c
                 ways.iter().all(|words| status.mentions(words))
             });
         }
-        lab.runs_nothing(A_WHILE);
+        lab.founds_nothing();
 
         lab.write_files();
         lab.healed();
@@ -154,6 +151,7 @@ fn after_a_promise(lab: &Lab, act: impl FnOnce(&Host)) {
 
 fn a_host_that_is_killed_after_its_promise_takes_part(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         after_a_promise(lab, |host| {
             host.power_off();
             host.boot();
@@ -209,7 +207,7 @@ fn foreign_data_blocks_the_founding_and_is_left_alone(engine: Engine) {
         for host in lab.three() {
             host.reports("the foreign data", |status| status.mentions("ForeignData"));
         }
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
         let (copy, data) = (used.path("backup"), used.data());
         used.shell(&format!("diff -r '{}' '{}'", copy.display(), data.display()));
 
@@ -231,14 +229,18 @@ fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled
         for host in lab.three() {
             host.power_off();
         }
-        // The two that are left have to keep asking, even after a long silence.
-        sleep(A_WHILE);
+        // The two that are left have to keep asking, even after they have slowed down in a long silence.
+        for host in &lab.hosts[3..] {
+            wait_for("a long silence", || {
+                let page = host.page().map_err(|error| error.to_string())?;
+                let silent_ms = page["silentMs"][lab.hosts[0].address()].as_u64();
+                require(silent_ms > Some(10_000), silent_ms)
+            });
+        }
         for host in lab.three() {
             host.install(&old_file);
         }
-        throughout("that no founder runs a node", 2 * A_WHILE, || {
-            lab.three().iter().try_for_each(|host| require(host.node().is_none(), &host.name))
-        });
+        lab.runs_nothing_on(&lab.three());
     });
 }
 
@@ -264,11 +266,11 @@ fn no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one(engi
         for host in lab.three() {
             host.start_agent(&[]);
         }
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
         for host in lab.three() {
             host.signal_engine(Signal::KILL);
-            lab.runs_nothing(A_MOMENT);
+            lab.founds_nothing();
         }
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
     });
 }

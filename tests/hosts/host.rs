@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
+use quorate_cluster::Delays;
 use quorate_testkit::disks::power::{Power, SYNC_MICROS};
 use quorate_testkit::disks::undo::{Loss, take_away};
 use quorate_testkit::files::copy_dir;
@@ -49,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) up_arguments: RefCell<Vec<String>>,
     /// The environment of its agent.
     pub(crate) variables: RefCell<Vec<(&'static str, PathBuf)>>,
+    /// The delays of the agents and commands that start on it.
+    pub(crate) delays: Cell<Delays>,
     /// While it is on, the `unshare` that holds it and its first process.
     running: RefCell<Option<(Child, Process)>>,
     first_pid: Arc<AtomicI32>,
@@ -63,6 +66,7 @@ impl Host {
             bridge: RefCell::new("switch".to_owned()),
             up_arguments: RefCell::new(engine.up_arguments()),
             variables: RefCell::default(),
+            delays: Cell::default(),
             first_pid: Arc::default(),
             running: RefCell::default(),
         };
@@ -238,7 +242,14 @@ impl Host {
     /// The start of a command line that runs on this host.
     pub(crate) fn enter(&self) -> Command {
         let pid = self.running.borrow().as_ref().expect("the host is on").1.pid;
-        enter(pid)
+        let mut command = enter(pid);
+
+        // A former release would refuse the delays that it does not know.
+        let delays = self.delays.get();
+        if delays != Delays::default() {
+            command.env("QUORATE_TEST_DELAYS", serde_json::to_string(&delays).unwrap());
+        }
+        command
     }
 
     /// The pid of its first process, also after later boots; 0 while it is off.

@@ -1,17 +1,14 @@
 //! Machines and data that are not what their name or address says: clones, strangers, backups.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use quorate_testkit::files::copy_dir;
 use quorate_testkit::history::History;
 use quorate_testkit::member::Engine;
-use quorate_testkit::wait::throughout;
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
 use crate::host::{Host, address_of, delete_dir_if_exists};
-use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
+use crate::lab::{nodes, require, wait_for};
+use crate::turns::{outlast, wait_for_turns};
 
 on_both_engines![
     a_clone_at_another_address_runs_nothing,
@@ -41,10 +38,12 @@ fn clone_disk(original: &Host, clone: &Host) {
     copy_dir(&original.path("backup"), &clone.disk());
 }
 
-/// Plugs the two machines in by turns, and the original last.
-fn alternate(original: &Host, clone: &Host) {
+/// Plugs the two machines in by turns, and the original last. The agent of `witness` sees each of them.
+fn alternate(original: &Host, clone: &Host, witness: &Host) {
     for (from, to) in [(clone, original), (original, clone)].into_iter().cycle().take(5) {
-        sleep(Duration::from_secs(4));
+        wait_for("the page of the machine that is plugged in", || from.page());
+        // The first question after a change still goes to a connection with the other machine.
+        wait_for_turns(witness.address(), 4);
         from.unplug();
         to.plug_in();
     }
@@ -52,14 +51,13 @@ fn alternate(original: &Host, clone: &Host) {
 
 fn a_clone_at_another_address_runs_nothing(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let ([_, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
         clone_disk(original, clone);
         clone.boot();
         clone.prints("address");
-        throughout("that the clone runs nothing", A_WHILE, || {
-            require(clone.node().is_none(), "a node runs")
-        });
+        lab.runs_nothing_on(&[clone]);
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();
     });
@@ -76,7 +74,7 @@ fn two_machines_that_alternate_at_one_address_are_reported(engine: Engine) {
         clone.number.set(original.number.get());
         original.unplug();
         clone.boot();
-        alternate(original, clone);
+        alternate(original, clone, leader);
         leader.reports("two machines", |it| it.mentions("two machines answer"));
 
         // The clone's data was older, which may have cost this node its member.
@@ -89,14 +87,14 @@ fn two_machines_that_alternate_at_one_address_are_reported(engine: Engine) {
 
 fn a_silent_learner_that_ran_on_two_machines_is_added_again(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("learnerTimeoutSeconds: 10");
+        lab.shorten_remediation("learnerTimeoutSeconds");
         let ids = lab.found();
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
         // Like a learner that the leader refuses, this one answers only the agent of its own host.
         original.close_port(2379);
         delete_dir_if_exists(&original.data());
         original.prints(" to catch up");
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         let mark = leader.printed().len();
         clone_disk(original, clone);
         clone.number.set(original.number.get());
@@ -104,7 +102,7 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again(engine: Engine) {
         clone.power_on();
         clone.close_port(2379);
         clone.start_agent(&[]);
-        alternate(original, clone);
+        alternate(original, clone, leader);
         clone.power_off();
 
         // An upstream etcd can end with older data before it times out.
@@ -119,7 +117,7 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again(engine: Engine) {
 
 fn another_cluster_at_the_address_of_a_host_is_ignored(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("unhealthySeconds: 10");
+        lab.shorten_remediation("unhealthySeconds");
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, reused] = lab.three();
         writer.use_endpoints(&[first.endpoint(), second.endpoint()]);
@@ -132,7 +130,7 @@ fn another_cluster_at_the_address_of_a_host_is_ignored(engine: Engine) {
             host.install(&strangers.yaml());
         }
         reused.reports("the other cluster as healthy", |status| status.code == Some(0));
-        lab.stays(&ids, 3 * A_WHILE);
+        lab.stays_beyond_remediation(&ids);
         first.reports("two healthy voters", |it| it.code == Some(3) && it.json["healthy"] == 2);
 
         reused.restore(&reused.disk());
@@ -144,11 +142,12 @@ fn another_cluster_at_the_address_of_a_host_is_ignored(engine: Engine) {
 
 fn older_data_is_replaced_if_the_others_have_a_quorum(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, host, _] = lab.leader_first();
         host.back_up(&host.data());
         writer.goes_on(40);
-        sleep(REMEMBERED);
+        lab.remembers_writes();
         host.restore(&host.data());
         host.boot();
         lab.replaced(&ids, &[host]);
@@ -164,14 +163,15 @@ fn older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes(engine: E
         restored.back_up(&restored.node_home());
         writer.goes_on(40);
         let written = writer.stop();
-        sleep(REMEMBERED);
+        lab.remembers_writes();
         witness.power_off();
         restored.restore(&restored.node_home());
         restored.boot();
         behind.boot();
-        throughout("that no quorum answers", 2 * A_WHILE, || {
+        // The quiet time is longer than a start of the nodes and an election.
+        outlast(&[restored, behind], 2 * lab.quiet_time(), || {
             let list = wire::vouched_list(&[restored.endpoint(), behind.endpoint()]);
-            require(list.is_err(), list)
+            assert!(list.is_err(), "a quorum answers: {list:x?}");
         });
 
         witness.boot();
@@ -188,14 +188,14 @@ fn older_data_on_all_hosts_starts_only_when_it_is_trusted(engine: Engine) {
             host.back_up(&host.data());
         }
         lab.verify(lab.writer());
-        sleep(REMEMBERED);
+        lab.remembers_writes();
         for host in lab.three() {
             host.restore(&host.data());
         }
         for host in lab.three() {
             host.boot();
         }
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
 
         for host in lab.three() {
             host.up_arguments.borrow_mut().push("--trust-data".to_owned());
@@ -208,6 +208,7 @@ fn older_data_on_all_hosts_starts_only_when_it_is_trusted(engine: Engine) {
 
 fn a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, old, new, _] = &lab.hosts;
         let history = History::start(&[first.endpoint()]);
@@ -235,7 +236,7 @@ fn a_new_machine_takes_the_name_of_a_dead_one(engine: Engine) {
 
         // The old machine still has its data and the old file.
         old.boot();
-        sleep(A_WHILE);
+        lab.outlast_quiet_time();
         wait_for("the old node to end", || require(old.node().is_none(), "it runs"));
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();

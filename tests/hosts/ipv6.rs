@@ -35,6 +35,7 @@ fn answers(host: &Host, endpoint: &str, command: &str, words: &str) {
 
 fn hosts_on_ipv6_are_repaired_and_keep_their_tls_when_its_section_is_left_bare(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let hosts @ [first, second, third] = lab.three();
         lab.edit(|spec| spec.nodes = hosts.map(|it| (it.name.clone(), address(it))).into());
         let wildcard = "hosts: {clientListenAddress: 0.0.0.0}";

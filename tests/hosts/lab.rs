@@ -9,28 +9,31 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
+use quorate_client::Client;
+use quorate_cluster::Delays;
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
+use quorate_plan::authority::Timing;
 use quorate_testkit::cluster::{as_declared, verify_at};
 use quorate_testkit::distance::Distance;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
 use quorate_testkit::quorate_binary;
 use quorate_testkit::spec::Spec;
-use quorate_testkit::wait::{SOON, eventually, now, throughout};
+use quorate_testkit::wait::{SOON, eventually, now};
 use quorate_testkit::wire::{self, Member, block_on, channel, spawn};
 use quorate_testkit::writer::{Writer, Written};
+use serde_json::Value;
 
 use crate::host::{Host, address_of, enter};
+use crate::turns::outlast;
 
 /// The cluster's name and token.
 pub(crate) const CLUSTER: &str = "hilinux-etcd-cluster";
 
-/// Long enough for a wrong step to be taken, because destructive steps wait for 5 s.
-pub(crate) const A_WHILE: Duration = Duration::from_secs(8);
-
-/// After this time, the agents have persisted that a write was acknowledged.
-pub(crate) const REMEMBERED: Duration = Duration::from_secs(11);
+/// What [`Lab::shorten_remediation`] sets a delay to. No member is silent for this long only because
+/// the machine is busy.
+pub(crate) const REMEDIATION_DELAY: Duration = Duration::from_secs(10);
 
 /// The member ID of each node.
 pub(crate) type Ids = BTreeMap<String, u64>;
@@ -49,10 +52,17 @@ pub(crate) fn nodes(count: u8) -> Vec<(String, String)> {
     (1..=count).map(|number| (format!("etcd{number}"), address_of(number))).collect()
 }
 
-/// Like [`eventually`], and slower, because a look may start processes and many labs run at once.
+/// Like [`eventually`], but it pauses longer after a look that takes long, because that one may start
+/// processes and many labs run at once.
 #[track_caller]
 pub(crate) fn wait_for<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, E>) -> T {
-    eventually(what, SOON, || ask().inspect_err(|_| sleep(Duration::from_millis(150))))
+    const MIN_PAUSE: Duration = Duration::from_millis(50);
+    const MAX_PAUSE: Duration = Duration::from_millis(400);
+
+    eventually(what, SOON, || {
+        let begun = now();
+        ask().inspect_err(|_| sleep((4 * begun.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE)))
+    })
 }
 
 /// An error that shows what was seen, unless the condition holds.
@@ -101,6 +111,38 @@ impl Lab {
         });
     }
 
+    /// Shortens the delays that most stories only wait out. No agent may run yet, because the lease
+    /// has to be the same on all hosts. A distant lab needs the real one.
+    pub(crate) fn shorten_delays(&self) {
+        if self.distance.get().is_some() {
+            return;
+        }
+        self.set_delays(|delays| {
+            // An observation takes 700 ms while a host is silent, and an agent still has to act on it.
+            delays.max_observation_age_ms = 1_000;
+            delays.permit_validity_ms = 1_000;
+            delays.idle_pause_ms = 500;
+        });
+    }
+
+    /// Changes the delays of the agents and commands that start from now on.
+    pub(crate) fn set_delays(&self, change: impl FnOnce(&mut Delays)) {
+        let mut delays = self.delays();
+        change(&mut delays);
+        for host in &self.hosts {
+            host.delays.set(delays);
+        }
+    }
+
+    fn delays(&self) -> Delays {
+        self.hosts[0].delays.get()
+    }
+
+    /// How long the lead agent holds back a destructive step at most.
+    pub(crate) fn quiet_time(&self) -> Duration {
+        Duration::from_millis(Timing::of(&self.delays()).quiet_ms)
+    }
+
     pub(crate) fn spec(&self) -> Spec {
         self.spec.borrow().clone()
     }
@@ -121,6 +163,11 @@ impl Lab {
     /// Adds a line below `remediation`.
     pub(crate) fn set_remediation(&self, line: &str) {
         self.edit(|spec| spec.remediation.push(line.to_owned()));
+    }
+
+    /// Sets a field of `remediation`, such as `unhealthySeconds`, to [`REMEDIATION_DELAY`].
+    pub(crate) fn shorten_remediation(&self, field: &str) {
+        self.set_remediation(&format!("{field}: {}", REMEDIATION_DELAY.as_secs()));
     }
 
     /// Changes an option that needs a restart, and returns it for [`Host::runs_with`].
@@ -234,13 +281,20 @@ impl Lab {
     /// Waits until every listed host passes the test. Panics if two nodes are down together.
     #[track_caller]
     pub(crate) fn rolled(&self, is_done: impl Fn(&Host) -> bool) {
+        const LOOKS_PER_TEST: u32 = 4;
+
         let hosts = self.listed();
         let is_down = |host: &&Host| host.connect(2379).is_err();
+        let mut looks = 0_u32;
         eventually("each node to restart", SOON, || {
             // One node may come up and the next go down during a look, so there is a second one.
             let mut down: Vec<_> = hosts.iter().copied().filter(is_down).collect();
             down.retain(is_down);
             assert!(down.len() <= 1, "{} and {} are down together", down[0].name, down[1].name);
+
+            // A node is down only briefly, but the test may list all processes, which costs much more.
+            looks += 1;
+            require(looks.is_multiple_of(LOOKS_PER_TEST), "a restart is missing")?;
             hosts.iter().try_for_each(|host| require(is_done(host), &host.name))
         });
     }
@@ -249,22 +303,85 @@ impl Lab {
         self.hosts.each_ref().map(Host::node)
     }
 
-    /// Panics if, during this time, the members are not these or a node starts or ends.
+    /// The hosts on which an agent runs.
+    pub(crate) fn agents(&self) -> Vec<&Host> {
+        self.hosts.iter().filter(|host| host.has_agent()).collect()
+    }
+
+    /// Waits until all agents could have taken any step that only the quiet time holds back.
     #[track_caller]
-    pub(crate) fn stays(&self, ids: &Ids, lasting: Duration) {
+    pub(crate) fn outlast_quiet_time(&self) {
+        outlast(&self.agents(), self.quiet_time(), || ());
+    }
+
+    /// Panics if the agents change these members, or start or stop a node, although they have the time.
+    #[track_caller]
+    pub(crate) fn stays(&self, ids: &Ids) {
+        self.stays_while(ids, || self.outlast_quiet_time());
+    }
+
+    /// The same for steps that would follow the [`REMEDIATION_DELAY`].
+    #[track_caller]
+    pub(crate) fn stays_beyond_remediation(&self, ids: &Ids) {
+        let delay = REMEDIATION_DELAY + self.quiet_time();
+        self.stays_while(ids, || outlast(&self.agents(), delay, || ()));
+    }
+
+    /// Panics if, during `wait`, the members are not these or a node starts or ends.
+    #[track_caller]
+    pub(crate) fn stays_while(&self, ids: &Ids, wait: impl FnOnce()) {
         let processes = self.node_processes();
         // Neither member IDs nor processes come back, so one look at the end finds a change.
-        sleep(lasting);
+        wait();
         assert_eq!(&self.ids(), ids, "the members have changed");
         assert_eq!(self.node_processes(), processes, "a node has started or ended");
     }
 
-    /// Panics if any host runs a node during this time.
+    /// Panics if any agent runs a node, although they have the time to start one from its data.
     #[track_caller]
-    pub(crate) fn runs_nothing(&self, lasting: Duration) {
-        throughout("that no node runs", lasting, || {
-            self.hosts.iter().try_for_each(|host| require(host.node().is_none(), &host.name))
-        });
+    pub(crate) fn runs_nothing(&self) {
+        self.runs_nothing_on(&self.agents());
+    }
+
+    /// The same for these hosts.
+    #[track_caller]
+    pub(crate) fn runs_nothing_on(&self, hosts: &[&Host]) {
+        // A new agent waits 3 s for the pages of the others, and an adoption needs a permit.
+        let delay = self.quiet_time().max(Duration::from_secs(3));
+        outlast(hosts, delay, || assert_no_node(hosts));
+    }
+
+    /// Panics if any agent runs a node, although they have the time to found a cluster.
+    #[track_caller]
+    pub(crate) fn founds_nothing(&self) {
+        // An agent listens for a little more than one idle pause before it founds a cluster.
+        let delay = Duration::from_millis(2 * self.delays().idle_pause_ms);
+        let hosts = self.agents();
+        outlast(&hosts, delay, || assert_no_node(&hosts));
+    }
+
+    /// Waits until each agent has persisted, for each running member, that it has all writes so far.
+    #[track_caller]
+    pub(crate) fn remembers_writes(&self) {
+        let hosts = self.listed();
+        let status_of = |host: &&Host| {
+            wait_for("a status", || block_on(Client::new(SOON).status(&host.endpoint())))
+        };
+        let applied = hosts.iter().map(status_of).map(|status| status.applied_index).max();
+
+        for host in &hosts {
+            wait_for(&format!("{} to remember the index {applied:?}", host.name), || {
+                let stored = fs::read(host.home().join("host.json")).unwrap();
+                let stored: Value = serde_json::from_slice(&stored).unwrap();
+                let members = stored["members"].as_object().ok_or("it knows no members")?;
+
+                let is_remembered = |other: &&Host| {
+                    let member = members.values().find(|member| member["node"] == other.name);
+                    member.and_then(|member| member["acknowledgedIndex"].as_u64()) >= applied
+                };
+                require(hosts.iter().all(is_remembered), members)
+            });
+        }
     }
 
     /// Stops the writer. Panics unless every acknowledged write is on every member.
@@ -284,6 +401,13 @@ impl Lab {
         for host in &self.hosts {
             assert!(!host.printed().contains("panicked"), "the agent of {} panicked", host.name);
         }
+    }
+}
+
+#[track_caller]
+fn assert_no_node(hosts: &[&Host]) {
+    for host in hosts {
+        assert_eq!(host.node(), None, "{} runs a node", host.name);
     }
 }
 

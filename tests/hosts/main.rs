@@ -1,7 +1,8 @@
 //! Clusters on several hosts, tested as a user sees them; docs/hosts.md is the contract.
 //!
 //! Each test has a lab of its own: up to five hosts with fixed addresses, on a bridge that
-//! has no route to anywhere else. That takes root. The ignored tests are for `make torture`.
+//! has no route to anywhere else. That takes root. The ignored tests are for the release check.
+//! Most of the others shorten the agents' delays, with `Lab::shorten_delays`.
 //!
 //! | Variable | Meaning |
 //! |---|---|
@@ -19,6 +20,7 @@ mod apart;
 mod faults;
 mod host;
 mod lab;
+mod turns;
 
 mod adopted_tls;
 mod adoption;

@@ -1,7 +1,6 @@
 //! Hosts that boot: all at once, before their address or their disk is there, with wrong clocks.
 
 use std::fs;
-use std::time::Duration;
 
 use quorate_testkit::disks::power::Power;
 use quorate_testkit::disks::undo::Loss;
@@ -11,7 +10,7 @@ use quorate_testkit::process::Signal;
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::A_WHILE;
+use crate::turns::outlast;
 
 on_both_engines![
     after_a_power_loss_each_starts_from_its_data_once_it_has_its_address,
@@ -27,6 +26,7 @@ const DAY_SECONDS: i64 = 86_400;
 
 fn after_a_power_loss_each_starts_from_its_data_once_it_has_its_address(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let [first, second, late] = lab.three();
         let power = Power::new();
         for host in lab.three() {
@@ -69,10 +69,11 @@ fn mount(host: &Host) {
 fn a_host_whose_disk_is_mounted_late_keeps_its_member(engine: Engine) {
     in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
-        let [_, late, _] = lab.leader_first();
+        let [leader, late, third] = lab.leader_first();
         late.power_off();
         boot_unmounted(late);
-        lab.stays(&ids, A_WHILE);
+        // An agent takes no turns while it waits for its disk.
+        lab.stays_while(&ids, || outlast(&[leader, third], lab.quiet_time(), || ()));
         mount(late);
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();
@@ -89,8 +90,8 @@ fn hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster(engine: En
         for host in lab.three() {
             boot_unmounted(host);
         }
-        // This outlasts the 30 s for which a mount is waited for.
-        lab.runs_nothing(Duration::from_secs(40));
+        // The agents take their first turns after the 30 s for which they wait for a mount.
+        lab.runs_nothing();
         for host in lab.three() {
             mount(host);
         }
@@ -124,7 +125,7 @@ fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step(engine: Engine) {
                     && says("etcd2", "more than a day behind that of etcd3")
             });
         }
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
 
         let [_, follower, _] = lab.leader_first();
         delete_dir_if_exists(&follower.data());

@@ -1,7 +1,6 @@
 //! `quorate recover`, and hosts that return after it.
 
 use std::fs;
-use std::thread::sleep;
 
 use quorate_testkit::cluster::verify_at;
 use quorate_testkit::etcdctl::etcdctl;
@@ -13,7 +12,7 @@ use serde_json::Value;
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
+use crate::lab::{Lab, fill, nodes, require, wait_for};
 
 on_both_engines![
     a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members,
@@ -79,6 +78,7 @@ fn healed_as_new_cluster(lab: &Lab) {
 
 fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         // The log is purged, so that the data is partly in a snapshot.
         lab.set_snapshot_count(50);
         lab.set_remediation("keepAside: 1");
@@ -160,6 +160,7 @@ fn put_and_archive(lab: &Lab, host: &Host, key: &str) -> i64 {
 
 fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let file = found_with_backups(lab);
         let (ids, [emptied, survivor, lost]) = (lab.ids(), lab.three());
         put_and_archive(lab, emptied, "first");
@@ -250,7 +251,7 @@ fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so
         lab.three().into_iter().for_each(Host::power_off);
         leader.boot();
         other.boot();
-        lab.runs_nothing(A_WHILE);
+        lab.runs_nothing();
         cut_off.boot();
         for host in [leader, other] {
             host.reports("its newer log", |it| it.mentions("the recovered one had ended at"));
@@ -336,8 +337,7 @@ fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed(engine: Engine) 
         for host in lab.three() {
             host.reports("the other recovery", |it| it.mentions("another recovery"));
         }
-        sleep(A_WHILE);
-        assert_eq!(third.node(), None);
+        lab.runs_nothing_on(&[third]);
         for host in [third, second] {
             host.quorate(&["recover", "-y", "--join", &first.name]).ok();
         }
@@ -359,7 +359,11 @@ fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from(engine: 
         fs::write(store, bytes).unwrap();
         damaged.boot();
         good.boot();
-        sleep(A_WHILE);
+        wait_for("a failed start", || {
+            let page = damaged.page().map_err(|error| error.to_string())?;
+            require(page["nodes"][&damaged.name]["exit"].is_object(), page)
+        });
+        wait_for("the other agent", || good.page());
         // In the middle of another start the failure does not show, and the restore finds it instead.
         let refusal = wait_for("a refusal between two starts", || {
             let ran = recover(damaged, &[lost]);

@@ -1,6 +1,5 @@
 //! Members that are lost and replaced, and those that must not be replaced.
 
-use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_io::proto::etcdserverpb::MoveLeaderRequest;
@@ -16,7 +15,8 @@ use quorate_testkit::{on_both_engines, on_etcd};
 use crate::agent::{ABORT, KILLED, ONCE};
 use crate::apart::in_lab;
 use crate::host::delete_dir_if_exists;
-use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
+use crate::lab::{Lab, REMEDIATION_DELAY, fill, nodes, require, wait_for};
+use crate::turns::outlast;
 
 on_both_engines![
     a_deleted_data_dir_and_a_reinstalled_host_get_new_members,
@@ -50,6 +50,7 @@ on_etcd![
     a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent,
 ];
 
+/// This story keeps the real delays, so that CI sees agents work with them.
 fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members(engine: Engine) {
     in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
@@ -61,12 +62,12 @@ fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members(engine: Engine) {
         lab.replaced(&ids, &[reinstalled]);
         let metrics = format!("curl -fs --noproxy '*' {}:2378/metrics", emptied.address());
         leader.shell(&format!(
-            "until {metrics} | grep '^quorate_cluster_failure_tolerance.* 1$'; do sleep 1; done"
+            "until {metrics} | grep '^quorate_cluster_failure_tolerance.* 1$'; do sleep 0.3; done"
         ));
         // The new host has the repair of the other one only from the logs of the other agents.
         reinstalled.shell(&format!(
             "{} ui & trap 'kill $!' EXIT
-             until curl -fs --noproxy '*' 127.0.0.1:2390/clusters/ | grep 'start {} as existing'; do sleep 1; done",
+             until curl -fs --noproxy '*' 127.0.0.1:2390/clusters/ | grep 'start {} as existing'; do sleep 0.3; done",
             lab.dir.join("quorate").display(),
             emptied.name
         ));
@@ -103,6 +104,7 @@ fn two_of_five_are_lost_together_and_replaced(engine: Engine) {
 
 fn a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, _, _] = lab.leader_first();
         delete_dir_if_exists(&leader.data());
@@ -160,16 +162,16 @@ fn agents_that_are_killed_around_any_step_finish_a_rolling_change(engine: Engine
 
 fn the_learner_of_a_host_that_is_cut_off_is_kept(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("learnerTimeoutSeconds: 10");
+        lab.shorten_remediation("learnerTimeoutSeconds");
         let (ids, writer) = (lab.found(), lab.writer());
-        let [_, lost, _] = lab.leader_first();
+        let [leader, lost, third] = lab.leader_first();
         lost.restart_agent(&[(ABORT, "start:before"), ONCE]);
         delete_dir_if_exists(&lost.data());
         lost.prints(KILLED);
         lost.unplug();
         lost.start_agent(&[]);
         let learner = lab.members().into_iter().find(|it| it.learner).expect("a learner was added");
-        sleep(3 * A_WHILE);
+        outlast(&[leader, third], REMEDIATION_DELAY + lab.quiet_time(), || ());
         assert!(lab.members().contains(&learner), "the learner was blamed for the partition");
         writer.goes_on(20);
 
@@ -181,12 +183,12 @@ fn the_learner_of_a_host_that_is_cut_off_is_kept(engine: Engine) {
 
 fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("unhealthySeconds: 10");
+        lab.shorten_remediation("unhealthySeconds");
         lab.set_snapshot_count(100);
         let (ids, writer) = (lab.found(), lab.writer());
         let [absent, second, _] = lab.leader_first();
         absent.power_off();
-        lab.stays(&ids, 3 * A_WHILE);
+        lab.stays_beyond_remediation(&ids);
         // Only 5000 entries are kept behind a snapshot, so the host will need the snapshot.
         fill(second, 6000);
         second.reports("the silence", |status| {
@@ -201,7 +203,7 @@ fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up(engine: Engine) {
 
 fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced(engine: Engine) {
     in_lab(engine, |lab| {
-        lab.set_remediation("unhealthySeconds: 10");
+        lab.shorten_remediation("unhealthySeconds");
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, killed, frozen] = lab.leader_first();
         let process = killed.node();
@@ -229,6 +231,8 @@ fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member(engine: Engin
 
 fn with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
+        lab.set_delays(|delays| delays.loss_report_ms = 3_000);
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         let [first, second, survivor] = lab.three();
@@ -266,12 +270,13 @@ fn nothing_is_removed_while_raft_terms_are_short(engine: Engine) {
             }
         });
         lost.install(&lab.yaml());
-        sleep(2 * A_WHILE);
+        wait_for("an agent to say why it waits", || {
+            let printed = first.printed() + &second.printed();
+            require(printed.contains(": not now, the leader has just changed"), "none does")
+        });
+        lab.outlast_quiet_time();
         assert_eq!(lab.ids(), ids);
         unrest.abort();
-        let printed = first.printed() + &second.printed();
-        let explains = |line: &str| line.contains(": not now, the leader has just changed");
-        assert!(printed.lines().any(explains), "no agent says why it waits");
 
         lab.replaced(&ids, &[lost]);
         lab.verify(writer);
@@ -280,6 +285,7 @@ fn nothing_is_removed_while_raft_terms_are_short(engine: Engine) {
 
 fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let etcd = lab.dir.join("etcd");
         install_binary(&etcd, Some(engine.program().as_ref()));
         for host in lab.three() {

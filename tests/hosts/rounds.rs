@@ -24,7 +24,7 @@ use crate::agent::KILLED;
 use crate::apart::{is_possible, lab_of_this_process, run_apart};
 use crate::faults::{Fault, arm_agents};
 use crate::host::Host;
-use crate::lab::{Lab, REMEMBERED, require, wait_for};
+use crate::lab::{Lab, require, wait_for};
 
 on_embedded![
     #[ignore = "takes half a minute for each round; QUORATE_ROUNDS sets how many, 25 by default"]
@@ -123,7 +123,7 @@ fn play(lab: &Lab, engine: Engine, seed: u64) {
     if let Some((_, host)) = faults.iter().find(|(fault, _)| *fault == Fault::OlderData) {
         host.back_up(&host.data());
         clients.goes_on(60);
-        sleep(REMEMBERED);
+        lab.remembers_writes();
     }
     if rolls {
         setting = lab.set_snapshot_count(snapshot_count + 1);

@@ -23,7 +23,7 @@ use crate::adoption::NOBODY;
 use crate::agent::Status;
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
+use crate::lab::{CLUSTER, Lab, require, wait_for};
 
 on_both_engines![
     hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost,
@@ -97,6 +97,7 @@ pub(crate) fn install(host: &Host, file: &str, ca: &str) {
 
 fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let store = lab.dir.join("store");
         fs::create_dir(&store).unwrap();
         let store = format!("store: {{path: {}}}", store.display());
@@ -115,7 +116,7 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         write_whole(&second.ca_file(), &ca.replace('\n', "\r\n"));
         third.create_ca(&[]);
         first.prints("give all hosts the same file and CA");
-        lab.runs_nothing(A_WHILE);
+        lab.founds_nothing();
         write_whole(&third.ca_file(), &ca);
         let id = second.is_healthy().json["clusterId"].clone();
         assert!(second.page().is_err(), "the page is served in plain text");
@@ -237,7 +238,7 @@ fn members_of_another_user_are_kept_renewed_and_replaced(lab: &Lab, renewed: &st
     third.set_member_user("nobody");
     third.restart_agent(&[]);
     second.reports("the closed port", |it| it.mentions("keeps its user for now"));
-    std::thread::sleep(A_WHILE);
+    lab.outlast_quiet_time();
     assert_eq!(third.node(), node, "the member was stopped for a user that cannot run it");
     open_ports_from(1024);
     first.set_member_user("root");
@@ -270,7 +271,7 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write(engine
         write_whole(&second.ca_file(), &ca);
         apply(&["tls: {client: {mode: Preferred}}"]).ok();
         first.reports("the host without the CA", |it| it.mentions("quorate create-ca"));
-        lab.stays(&ids, A_WHILE);
+        lab.stays(&ids);
         write_whole(&third.ca_file(), &ca);
         wait_for_move(second, "Required");
         let before = second.reaches("Preferred", "Settled");
@@ -368,6 +369,7 @@ fn hosts_with_tls_and_users_recover_from_a_lost_quorum(engine: Engine) {
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
 fn another_backup_key_is_reported_and_a_restore_after_the_founding_is_refused(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let dir = lab.dir.display();
         fs::create_dir(lab.dir.join("store")).unwrap();
         let store = format!("store: {{path: {dir}/store}}");

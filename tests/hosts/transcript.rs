@@ -6,7 +6,7 @@ use quorate_testkit::on_both_engines;
 
 use crate::apart::in_lab;
 use crate::host::delete_dir_if_exists;
-use crate::lab::{A_WHILE, Lab, leads, require, wait_for};
+use crate::lab::{Lab, leads, require, wait_for};
 
 on_both_engines![
     the_transcript_answers_with_api_2_while_the_cluster_is_paused,
@@ -53,7 +53,7 @@ fn by_hand(lab: &Lab, remove: impl FnOnce(), add: impl FnOnce()) {
     delete_dir_if_exists(&first.data());
     let mut left = ids.clone();
     left.remove("etcd1");
-    lab.stays(&left, A_WHILE);
+    lab.stays(&left);
     add();
     let added = lab.ids()[""];
     assert_eq!(first.node(), None, "a node was started during the pause");
@@ -65,6 +65,7 @@ fn by_hand(lab: &Lab, remove: impl FnOnce(), add: impl FnOnce()) {
 
 fn the_transcript_answers_with_api_2_while_the_cluster_is_paused(engine: Engine) {
     in_lab(engine, |lab| {
+        lab.shorten_delays();
         let remove = || {
             for (host, id) in lab.three().into_iter().zip(MEMBER_IDS) {
                 let (name, url) = (&host.name, format!("http://{}", host.address()));
