@@ -55,7 +55,7 @@ impl Engine {
     /// Describes a cluster with these lines below `options`, without starting it.
     pub(crate) fn declare(&self, nodes: u8, options: &[&str]) -> Cluster {
         let arguments = ["--engine".to_owned(), self.name.clone()];
-        let mut cluster = Cluster::declared(nodes).on_engine(&arguments);
+        let mut cluster = Cluster::declared(nodes).on_engine(&arguments).with_default_delays();
         cluster.spec.options.extend(options.iter().map(ToString::to_string));
         cluster.write_spec();
         cluster

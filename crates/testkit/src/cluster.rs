@@ -21,6 +21,12 @@ use crate::quorate_binary;
 
 /// A remediation delay that is over before any test has looked on for long.
 pub const HASTY: &str = "unhealthySeconds: 3";
+/// How long a test looks on to show that [`HASTY`] leads to no step: that delay, and some turns.
+pub const PAST_HASTY: Duration = Duration::from_secs(5);
+
+/// The pause of `up` between two turns without work. With the default, each changed file would wait
+/// for a second and a half. With much less, the turns would slow the other tests.
+const IDLE_PAUSE_MS: u64 = 500;
 
 /// A cluster that one test owns.
 pub struct Cluster {
@@ -37,6 +43,8 @@ pub struct Cluster {
     engine: Vec<String>,
     /// How long coming up, healing and ending may take.
     patience: Duration,
+    /// The delays of `up` that differ from the defaults, in milliseconds.
+    delays: BTreeMap<&'static str, u64>,
 }
 
 impl Cluster {
@@ -59,7 +67,8 @@ impl Cluster {
         let (id, printed) = (Cell::new(None), RefCell::default());
         let engine = engine.up_arguments();
         let up = RefCell::new(None);
-        Cluster { spec, up, home, addresses, id, printed, engine, patience: SOON }
+        let delays = BTreeMap::from([("idlePauseMs", IDLE_PAUSE_MS)]);
+        Cluster { spec, up, home, addresses, id, printed, engine, patience: SOON, delays }
     }
 
     /// The same, run by another engine: by what these arguments of `up` choose.
@@ -71,6 +80,19 @@ impl Cluster {
     /// The same, which is given this long where [`SOON`] is too short: there is much data.
     pub fn patient(mut self, patience: Duration) -> Cluster {
         self.patience = patience;
+        self
+    }
+
+    /// The same, whose next `up` has another value for a field of `quorate_cluster::Delays`. The name
+    /// is in camel case.
+    pub fn with_delay(mut self, name: &'static str, millis: u64) -> Cluster {
+        self.delays.insert(name, millis);
+        self
+    }
+
+    /// The same with the delays that users have, for a benchmark.
+    pub fn with_default_delays(mut self) -> Cluster {
+        self.delays.clear();
         self
     }
 
@@ -113,7 +135,11 @@ impl Cluster {
         self.forget_up();
         let manifest = self.home.manifest();
         let (dir, home) = (self.home.dir(), self.home.path());
-        let up = Up::start(&self.engine, dir, Some(&manifest), &home, env);
+        let delays = serde_json::to_string(&self.delays).expect("names and numbers are JSON");
+        let mut variables = vec![("QUORATE_TEST_DELAYS", delays.as_str())];
+        variables.extend_from_slice(env);
+
+        let up = Up::start(&self.engine, dir, Some(&manifest), &home, &variables);
         *self.up.borrow_mut() = Some(up);
     }
 
@@ -351,11 +377,11 @@ impl Cluster {
         })
     }
 
-    /// A writer of twenty keys a second to every declared node.
+    /// A writer of ten keys a second to every declared node.
     pub fn writer(&self) -> Writer {
         let home = format!("--home={}", self.home.path().display());
         let is_healthy = move || Ran::of(quorate_binary(), &["status", &home]).code == Some(0);
-        Writer::start(&self.endpoints(), 20).with_status_check(is_healthy)
+        Writer::start(&self.endpoints(), 10).with_status_check(is_healthy)
     }
 
     /// A watch on the member list.

@@ -9,6 +9,10 @@ use std::time::{Duration, Instant};
 /// failed.
 pub const SOON: Duration = Duration::from_mins(2);
 
+/// The least and the most time between two attempts of [`eventually`].
+const MIN_PAUSE: Duration = Duration::from_millis(30);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
 /// The time now.
 #[allow(clippy::disallowed_methods, reason = "tests measure what really happens")]
 pub fn now() -> Instant {
@@ -26,12 +30,14 @@ pub fn eventually<T, E: Display>(
 ) -> T {
     let begun = now();
     loop {
+        let asked_at = now();
         match ask() {
             Ok(answer) => return answer,
             Err(error) if begun.elapsed() > within => {
                 panic!("waited {within:?} in vain for {what}: {error}")
             }
-            Err(_) => sleep(Duration::from_millis(30)),
+            // An attempt that starts a process would otherwise take the processor from what it waits for.
+            Err(_) => sleep((2 * asked_at.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE)),
         }
     }
 }

@@ -57,6 +57,8 @@ struct Shared {
     endpoints: RwLock<Vec<(String, KvClient<Channel>)>>,
     stop: AtomicBool,
     count: AtomicU64,
+    /// A permit for each write that is to begin without waiting for its beat.
+    extra_writes: Semaphore,
     acked: Mutex<Vec<Acked>>,
     failed: Mutex<Vec<String>>,
 }
@@ -117,6 +119,7 @@ impl Writer {
             endpoints: RwLock::new(Vec::new()),
             stop: AtomicBool::new(false),
             count: AtomicU64::new(0),
+            extra_writes: Semaphore::new(0),
             acked: Mutex::default(),
             failed: Mutex::default(),
         });
@@ -171,8 +174,21 @@ impl Writer {
     /// Waits until the cluster has taken `more` writes from now on.
     #[track_caller]
     pub fn goes_on(&self, more: usize) {
-        let wanted = self.acked() + more;
-        eventually(&format!("{more} more writes"), SOON, || {
+        self.wait_for_acked(self.acked() + more);
+    }
+
+    /// Begins `count` further writes at once, and waits until the cluster has taken as many. This is
+    /// for a test that needs the keys, and not the time that [`Writer::goes_on`] takes for them.
+    #[track_caller]
+    pub fn writes_at_once(&self, count: usize) {
+        let wanted = self.acked() + count;
+        self.shared.extra_writes.add_permits(count);
+        self.wait_for_acked(wanted);
+    }
+
+    #[track_caller]
+    fn wait_for_acked(&self, wanted: usize) {
+        eventually("more writes", SOON, || {
             let acked = self.acked();
             if acked < wanted { Err(format!("{acked} of {wanted}")) } else { Ok(()) }
         });
@@ -206,7 +222,10 @@ async fn write(shared: Arc<Shared>, beat: Duration) {
     let mut under_way = JoinSet::new();
     let attempts = Arc::new(Semaphore::new(MAX_ATTEMPTS_AT_ONCE));
     while !shared.stop.load(Ordering::Relaxed) {
-        beats.tick().await;
+        tokio::select! {
+            _ = beats.tick() => {}
+            Ok(permit) = shared.extra_writes.acquire() => permit.forget(),
+        }
         while under_way.try_join_next().is_some() {}
         let number = shared.count.fetch_add(1, Ordering::Relaxed);
         under_way.spawn(write_one(Arc::clone(&shared), Arc::clone(&attempts), number));
