@@ -20,6 +20,7 @@ on_both_engines![
     unused_space_is_given_back_while_a_client_writes,
     #[ignore = "for `make torture`"]
     twenty_times_the_quota_is_written_without_a_person,
+    #[ignore = "slow, so the release check runs it"]
     a_slow_disk_is_named_and_costs_no_member,
 ];
 
@@ -43,7 +44,7 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member(engine: Engine) 
     cluster.up();
     let (members, endpoints) = (cluster.healed(), cluster.endpoints());
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let written = cluster.verify(writer);
     let revision = wire::fill_with_history(&endpoints, 4 << 20);
     status_refuses_writes_with(&cluster, "NOSPACE");
@@ -79,7 +80,7 @@ fn a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed(eng
     let cluster = Cluster::ready_on(engine, 3);
     let (node, endpoints, writer) = (cluster.leader(), cluster.endpoints(), cluster.writer());
     cluster.etcdctl_says(3, &["put", "account", "balance=100"]);
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let (written, old) = (cluster.verify(writer), cluster.member_id(&node));
     change_stored_bytes(&cluster.data(&node), b"balance=100", b"balance=999");
     let alarm = |action: AlarmAction, member_id| {
@@ -111,7 +112,7 @@ fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions(engine: 
     }
     cluster.up();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let (written, process) = (cluster.verify(writer), cluster.engine("etcd1"));
     cluster.etcdctl_says(3, &["put", "ballast", "kept"]);
     let stat = rustix::fs::statvfs(&home).expect("a file system");
@@ -155,7 +156,7 @@ fn unused_space_is_given_back_while_a_client_writes(engine: Engine) {
             size => Err(format!("{endpoint} has {size} bytes")),
         });
     }
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer).none_failed();
     assert_eq!(cluster.healed(), members);
     if engine == Engine::Embedded {

@@ -122,7 +122,7 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
         let rest = log.split_once("the encryption keys have changed").unwrap_or_default().1;
         if rest.contains("stored a full") { Ok(()) } else { Err(log.clone()) }
     });
-    writer.goes_on(30);
+    writer.writes_at_once(30);
     let written = writer.stop();
     let revision = wait_for_archive(&cluster);
     cluster.etcdctl_says(3, &["del", "--prefix", PREFIX]);
@@ -191,9 +191,9 @@ fn check_reading_after_recovery(cluster: &Cluster, former: u64) {
 }
 
 fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
+    let cluster = Cluster::ready_on(engine, 3).with_delay("lossReportMs", 1000);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
-    writer.goes_on(30);
+    writer.writes_at_once(30);
     let (written, former) = (cluster.verify(writer), cluster.member_id("etcd2"));
     kill_all_of(&cluster.home.path());
     for node in ["etcd1", "etcd3"] {

@@ -157,7 +157,7 @@ fn top_ends_on_q_and_leaves_the_terminal_as_it_was() {
 
 #[test]
 fn a_script_waits_for_the_file_that_it_has_just_saved_and_not_for_a_wrong_one() {
-    let cluster = Cluster::declared(3);
+    let cluster = Cluster::declared(1);
     cluster.up();
     let file = cluster.home.manifest();
     let plan = || cluster.quorate(&["plan", "--exit-code", "-f", text_of(&file)]).code;

@@ -14,25 +14,31 @@ use quorate_testkit::wire::Member;
 use quorate_testkit::{on_both_engines, on_embedded, on_etcd, quorate_binary};
 
 on_both_engines![
-    a_follower_killed_is_started_again_and_no_write_fails,
-    the_leader_killed_is_started_again_and_no_write_fails,
-    all_members_killed_at_once_are_started_together_from_their_data,
-    all_members_and_up_killed_at_once_come_back_with_the_next_up,
+    a_short_freeze_and_a_killed_follower_or_leader_cost_no_member_and_no_write,
+    all_members_killed_at_once_are_started_from_their_data_also_by_the_next_up,
     a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost,
-    a_freeze_shorter_than_the_delay_costs_nothing,
+    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_before_the_first_start_is_finished,
     a_founding_interrupted_after_the_first_start_is_finished,
+    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_after_the_second_start_is_finished,
+    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_after_the_last_start_is_finished,
     a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster,
+    #[ignore = "slow, so the release check runs it"]
     founders_that_had_agreed_and_never_ran_still_take_part,
+    #[ignore = "slow, so the release check runs it"]
     a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster,
 ];
 
-on_embedded![a_start_that_reads_longer_than_the_delay_is_waited_for];
+on_embedded![
+    #[ignore = "slow, so the release check runs it"]
+    a_start_that_reads_longer_than_the_delay_is_waited_for,
+];
 
 on_etcd![
     a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper,
+    #[ignore = "slow, so the release check runs it"]
     a_frozen_wrapper_does_not_cost_its_good_voter,
 ];
 
@@ -55,63 +61,68 @@ fn runs_again(cluster: &Cluster, node: &str, former: Process) {
     });
 }
 
-fn a_follower_killed_is_started_again_and_no_write_fails(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let (before, writer) = (cluster.members(), cluster.writer());
+fn a_short_freeze_and_a_killed_follower_or_leader_cost_no_member_and_no_write(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
+    cluster.spec.remediation = vec!["unhealthySeconds: 90".to_owned()];
+    cluster.write_spec();
+    cluster.up();
+    let before = cluster.healed();
+    let writer = cluster.writer();
+
     let follower = cluster.follower();
     let process = cluster.engine(&follower);
-    writer.goes_on(10);
+    process.signal(Signal::STOP);
+    eventually("status to say that it is silent", SOON, || {
+        let (code, report) = cluster.try_status()?;
+        let row = report.row(&follower);
+        if row.health == "silent" && code == Some(3) { Ok(()) } else { Err(format!("{report:#?}")) }
+    });
+    process.signal(Signal::CONT);
+    same_members(&cluster, &before);
+    assert!(process.is_alive(), "the engine was restarted for a short silence");
+
     cluster.kill_node(&follower);
     runs_again(&cluster, &follower, process);
     same_members(&cluster, &before);
-    cluster.verify(writer).none_failed();
-
     let printed = cluster.printed();
     let reports = [format!("{follower} was killed"), format!("{follower} has ended (Killed)")];
     assert!(reports.iter().any(|report| printed.contains(report)), "{printed}");
-}
 
-fn the_leader_killed_is_started_again_and_no_write_fails(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let (before, writer) = (cluster.members(), cluster.writer());
+    // Only the engine is killed, so its wrapper has to notice and to say so.
     let leader = cluster.leader();
     let process = cluster.engine(&leader);
-    writer.goes_on(10);
-    // The engine alone: its wrapper has to notice and to say so.
     process.kill_9();
     runs_again(&cluster, &leader, process);
     same_members(&cluster, &before);
     cluster.verify(writer).none_failed();
 }
 
-fn all_members_killed_at_once_are_started_together_from_their_data(engine: Engine) {
+fn all_members_killed_at_once_are_started_from_their_data_also_by_the_next_up(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
     let names = cluster.spec.names();
-    let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
-    running.iter().flat_map(|seen| seen.all()).for_each(|process| process.signal(Signal::KILL));
-    for (node, seen) in names.iter().zip(&running) {
+    let kill_members = || {
+        let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
+        for process in running.iter().flat_map(|seen| seen.all()) {
+            process.signal(Signal::KILL);
+        }
+        running
+    };
+
+    writer.writes_at_once(20);
+    for (node, seen) in names.iter().zip(kill_members()) {
         runs_again(&cluster, node, seen.engine.unwrap());
     }
     same_members(&cluster, &before);
-    writer.goes_on(10);
-    cluster.verify(writer);
-}
 
-fn all_members_and_up_killed_at_once_come_back_with_the_next_up(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
-    let names = cluster.spec.names();
-    let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
-    let up = cluster.up_process();
-    up.signal(Signal::KILL);
-    running.iter().flat_map(|seen| seen.all()).for_each(|process| process.signal(Signal::KILL));
+    writer.writes_at_once(20);
+    cluster.up_process().signal(Signal::KILL);
+    kill_members();
     cluster.kill_up();
     cluster.up();
     same_members(&cluster, &before);
-    writer.goes_on(10);
+
+    writer.writes_at_once(10);
     cluster.verify(writer);
 }
 
@@ -135,7 +146,7 @@ fn a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper(engine: Engine) 
 }
 
 fn a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
+    let cluster = Cluster::hasty_on(engine, 3);
     let (writer, history) = (cluster.writer(), cluster.history());
     let leader = cluster.leader();
     let old = cluster.member_id(&leader);
@@ -147,27 +158,6 @@ fn a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost(engine: Engi
     let asides = cluster.home.set_asides(&leader);
     let kept = asides.iter().any(|dir| dir.to_string_lossy().contains(&format!("{old:x}")));
     assert!(kept, "a silent member's data is kept: {asides:?}");
-    cluster.verify(writer).none_failed();
-}
-
-fn a_freeze_shorter_than_the_delay_costs_nothing(engine: Engine) {
-    let mut cluster = Cluster::declared_on(engine, 3);
-    cluster.spec.remediation = vec!["unhealthySeconds: 90".to_owned()];
-    cluster.write_spec();
-    cluster.up();
-    let before = cluster.healed();
-    let writer = cluster.writer();
-    let follower = cluster.follower();
-    let process = cluster.engine(&follower);
-    process.signal(Signal::STOP);
-    eventually("status to say that it is silent", SOON, || {
-        let (code, report) = cluster.try_status()?;
-        let row = report.row(&follower);
-        if row.health == "silent" && code == Some(3) { Ok(()) } else { Err(format!("{report:#?}")) }
-    });
-    process.signal(Signal::CONT);
-    same_members(&cluster, &before);
-    assert!(process.is_alive(), "the engine was restarted for a short silence");
     cluster.verify(writer).none_failed();
 }
 
@@ -241,7 +231,7 @@ fn founding_is_interrupted(engine: Engine, at: &str) {
         assert_eq!(member.hex(), id.to_string(), "{node} is no founding member");
     }
     let writer = cluster.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     cluster.verify(writer).none_failed();
 }
 
@@ -274,7 +264,7 @@ fn a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster(engine: Eng
     cluster.up();
     cluster.healed();
     let writer = cluster.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     cluster.verify(writer).none_failed();
 }
 
@@ -311,7 +301,7 @@ fn founders_that_had_agreed_and_never_ran_still_take_part(engine: Engine) {
         cluster.up();
         cluster.healed();
         let writer = cluster.writer();
-        writer.goes_on(20);
+        writer.writes_at_once(20);
         cluster.verify(writer).none_failed();
         if caught == 2 {
             return;
@@ -368,7 +358,7 @@ fn a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster(engine: Engine
         }
         cluster.healed();
         let writer = cluster.writer();
-        writer.goes_on(20);
+        writer.writes_at_once(20);
         cluster.verify(writer).none_failed();
     }
 }

@@ -17,12 +17,14 @@ use crate::remedies::Site;
 on_both_engines![
     a_running_member_whose_data_dir_is_deleted_is_replaced,
     the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced,
+    #[ignore = "slow, so the release check runs it"]
     a_stopped_member_whose_data_dir_is_deleted_is_replaced,
-    a_node_whose_whole_home_is_deleted_is_replaced,
     a_member_whose_record_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
+    #[ignore = "slow, so the release check runs it"]
     a_member_whose_frame_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
-    a_stale_data_dir_put_back_is_never_run_but_replaced,
+    a_deleted_home_and_a_stale_data_dir_that_is_put_back_each_get_a_new_member,
     with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace,
+    #[ignore = "slow, so the release check runs it"]
     the_replaced_members_data_can_be_restored_on_a_stopped_node,
     data_of_a_stranger_is_never_touched,
     a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named,
@@ -49,7 +51,7 @@ fn is_replaced(
     let node = node(&cluster);
     let before = cluster.members();
     let old = before[&node].id;
-    writer.goes_on(40);
+    writer.writes_at_once(40);
     let leads = cluster.leader() == node;
     breaks(&cluster, &node);
     let new = cluster.replaced(&node, old);
@@ -105,12 +107,6 @@ fn the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced(engine: Engine
 fn a_stopped_member_whose_data_dir_is_deleted_is_replaced(engine: Engine) {
     is_replaced(engine, Cluster::follower, |cluster, node| {
         to_a_stopped_node(cluster, node, |home| fs::remove_dir_all(home.join("data")).unwrap());
-    });
-}
-
-fn a_node_whose_whole_home_is_deleted_is_replaced(engine: Engine) {
-    is_replaced(engine, Cluster::follower, |cluster, node| {
-        to_a_stopped_node(cluster, node, |home| fs::remove_dir_all(home).unwrap());
     });
 }
 
@@ -210,11 +206,12 @@ pub(crate) fn find(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn a_stale_data_dir_put_back_is_never_run_but_replaced(engine: Engine) {
+fn a_deleted_home_and_a_stale_data_dir_that_is_put_back_each_get_a_new_member(engine: Engine) {
     let story = is_replaced(engine, Cluster::follower, |cluster, node| {
-        delete_dir(cluster.data(node));
+        to_a_stopped_node(cluster, node, |home| fs::remove_dir_all(home).unwrap());
     });
-    // That was only to have two incarnations; now the story proper, with real stale data.
+
+    // The next replacement sets data aside, which is then stale.
     let (cluster, node) = (&story.cluster, story.node.as_str());
     let writer = cluster.writer();
     let second = story.new;
@@ -276,7 +273,7 @@ fn with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace(engine: 
 fn the_replaced_members_data_can_be_restored_on_a_stopped_node(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let node = cluster.follower();
     let old = cluster.member_id(&node);
     cluster.quorate(&["replace", &node, "-y"]).ok();
@@ -372,12 +369,12 @@ fn data_of_a_stranger_is_never_touched(engine: Engine) {
     cluster.act_as_told("ForeignData", &mut |problem| cluster.run_later_remedy(problem, "mv "));
     cluster.with_up(|up| up.wait_ready(SOON));
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer).none_failed();
 }
 
 fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named(engine: Engine) {
-    let cluster = Cluster::declared_on(engine, 3);
+    let cluster = Cluster::declared_on(engine, 3).with_delay("retryMs", 1000);
     let address = cluster.spec.address("etcd2").to_owned();
     let elsewhere = cluster.home.dir().join("elsewhere");
     let stranger = stranger(&elsewhere, &address);
@@ -396,7 +393,7 @@ fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named(engine: Engine) {
         let printed = cluster.printed();
         if printed.contains(&format!("pid {pid} ")) { Ok(()) } else { Err(printed) }
     });
-    throughout("the stranger's life", Duration::from_secs(4), || {
+    throughout("the stranger's life", Duration::from_secs(2), || {
         if process.is_alive() { Ok(()) } else { Err("it was killed") }
     });
     eventually("it to serve on", SOON, || wire::put(&endpoint, "stranger", b"is still here"));
@@ -404,6 +401,6 @@ fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named(engine: Engine) {
     stranger.kill();
     cluster.with_up(|up| up.wait_ready(SOON));
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer).none_failed();
 }

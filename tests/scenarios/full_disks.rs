@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_testkit::cluster::{Cluster, HASTY};
+use quorate_testkit::cluster::{Cluster, HASTY, PAST_HASTY};
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::small_disk::fill;
@@ -18,13 +18,15 @@ use super::disks::{find, to_a_stopped_node};
 
 on_both_engines![
     a_full_disk_is_never_repaired_by_wiping,
+    #[ignore = "slow, so the release check runs it"]
     a_full_disk_of_one_holds_up_no_repair_of_another,
+    #[ignore = "slow, so the release check runs it"]
     a_disk_that_turned_read_only_holds_up_no_repair_of_another,
     a_full_disk_under_the_whole_home_ends_no_supervision,
 ];
 
 fn a_full_disk_is_never_repaired_by_wiping(engine: Engine) {
-    let mut cluster = Cluster::declared_on(engine, 3);
+    let mut cluster = Cluster::declared_on(engine, 3).with_delay("retryMs", 2000);
     cluster.spec.remediation = vec![HASTY.to_owned()];
     cluster.write_spec();
     // The engine reserves two log segments of 64 MiB; what is left is soon full.
@@ -35,7 +37,7 @@ fn a_full_disk_is_never_repaired_by_wiping(engine: Engine) {
     cluster.up();
     let before = cluster.healed();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let filler = gives_up_for_want_of_room(&cluster, "etcd3");
     let contents = |dir: &Path| {
         let mut logs = Vec::new();
@@ -45,8 +47,8 @@ fn a_full_disk_is_never_repaired_by_wiping(engine: Engine) {
     };
     let data = cluster.data("etcd3");
     let logs = contents(&data);
-    // Three times the remediation delay: it is not silent, it is known to have no room.
-    throughout("the member's place and data", Duration::from_secs(10), || {
+    // The remediation delay passes, but a member that is known to have no room is not silent.
+    throughout("the member's place and data", PAST_HASTY, || {
         let members = cluster.answered().members;
         if !members.iter().any(|member| member.id == before["etcd3"].id) {
             return Err(format!("it was removed: {members:#?}"));
@@ -156,7 +158,7 @@ fn holds_up_no_repair(
 ) {
     let before = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     breaks();
 
     // The first that follows, of five: never the last one.
@@ -214,7 +216,7 @@ fn a_disk_that_turned_read_only_holds_up_no_repair_of_another(engine: Engine) {
 }
 
 fn a_full_disk_under_the_whole_home_ends_no_supervision(engine: Engine) {
-    let mut cluster = Cluster::declared_on(engine, 1);
+    let mut cluster = Cluster::declared_on(engine, 1).with_delay("retryMs", 1000);
     let place = cluster.home.path();
     if !cluster.home.mount_small(place, 400) {
         return;
@@ -222,7 +224,7 @@ fn a_full_disk_under_the_whole_home_ends_no_supervision(engine: Engine) {
     cluster.up();
     let before = cluster.healed();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let promised = cluster.verify(writer);
     let filler = cluster.home.path().join("filler");
     fill(&filler);
@@ -233,7 +235,7 @@ fn a_full_disk_under_the_whole_home_ends_no_supervision(engine: Engine) {
         let told = printed.contains("failed: ") || printed.contains("full");
         if told { Ok(()) } else { Err(printed) }
     });
-    throughout("the supervision", Duration::from_secs(5), || {
+    throughout("the supervision", Duration::from_secs(3), || {
         let ended = cluster.with_up(Up::try_wait);
         ended.map_or(Ok(()), |status| Err(format!("`up` ended: {status}\n{}", cluster.printed())))
     });

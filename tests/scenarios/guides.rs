@@ -29,7 +29,7 @@ const REVISION_BUMP: i64 = 1_000_000_000;
 
 #[test]
 fn the_guides_to_backups_and_restores_bring_the_data_back_after_each_kind_of_loss() {
-    let mut cluster = Cluster::declared(3);
+    let mut cluster = Cluster::declared(3).with_delay("lossReportMs", 1000);
     cluster.spec.name = "orders".to_owned();
     cluster.write_spec();
     cluster.up();
@@ -190,7 +190,7 @@ fn recover_from_lost_quorum(cluster: &Cluster) {
     let [survey, from_node, from_backup, wait, prune, _, _] =
         scripts_in(RECOVER_PAGE, "Recover from a lost quorum");
     let writer = cluster.writer();
-    writer.goes_on(30);
+    writer.writes_at_once(30);
     let written = cluster.verify(writer);
     let keys = follow(cluster, READ_KEYS).ok();
 

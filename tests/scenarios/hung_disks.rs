@@ -11,6 +11,7 @@ use quorate_testkit::wait::{SOON, eventually, now, throughout};
 
 on_both_engines![
     a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster,
+    #[ignore = "slow, so the release check runs it"]
     a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do,
 ];
 
@@ -74,7 +75,7 @@ fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do(engine:
     drop(hangs);
     assert_eq!(cluster.healed(), members);
 
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let hung = cluster.follower();
     let (hang, hung_at) = (disks.hang_below(&hung, log), now());
     status_shows("the stall", &|it| it.row(&hung).health == "stalled");

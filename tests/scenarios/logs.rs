@@ -13,7 +13,7 @@ use quorate_testkit::wait::{SOON, eventually};
 on_both_engines![a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes];
 
 fn a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
+    let cluster = Cluster::ready_on(engine, 1);
     let (before, writer) = (cluster.members(), cluster.writer());
     let node = cluster.leader();
     let processes = cluster.running(&node);

@@ -7,6 +7,7 @@ use quorate_testkit::cluster::Cluster;
 use quorate_testkit::member::{Engine, Member};
 use quorate_testkit::on_both_engines;
 use quorate_testkit::wait::{SOON, eventually, now, throughout};
+use quorate_testkit::writer::Writer;
 
 use crate::remedies::Site;
 
@@ -14,10 +15,13 @@ on_both_engines![
     a_member_removed_by_hand_joins_again_under_a_new_id,
     the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id,
     a_member_added_by_hand_that_never_starts_is_removed_after_its_delay,
-    a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted,
+    a_peer_url_changed_by_hand_is_put_right_and_a_member_added_at_it_is_adopted,
+    #[ignore = "slow, so the release check runs it"]
     a_stranger_that_joined_and_runs_is_named_but_never_removed,
-    a_peer_url_changed_by_hand_is_put_right,
+    the_healthy_leader_is_replaced_on_request_and_no_write_fails,
+    #[ignore = "slow, so the release check runs it"]
     a_healthy_follower_is_replaced_on_request_without_a_failed_or_slow_write,
+    #[ignore = "slow, so the release check runs it"]
     the_healthy_leader_is_replaced_on_request_without_a_failed_or_slow_write,
 ];
 
@@ -65,7 +69,7 @@ fn a_member_removed_by_hand_joins_again_under_a_new_id(engine: Engine) {
     let (writer, history) = (cluster.writer(), cluster.history());
     let node = cluster.follower();
     let old = cluster.member_id(&node);
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let id = format!("{old:x}");
     // API 3 counts how long members have been connected; the removal itself is what is tested.
     removed_by_hand(&cluster, old);
@@ -135,17 +139,18 @@ fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id(engine
 }
 
 fn a_member_added_by_hand_that_never_starts_is_removed_after_its_delay(engine: Engine) {
-    let cluster = Cluster::declared_on(engine, 3);
-    cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"foreignMemberStartMs": 12000}"#)]);
-    cluster.with_up(|up| up.wait_ready(SOON));
+    const DELAY_MS: u64 = 3000;
+    let cluster = Cluster::declared_on(engine, 3).with_delay("foreignMemberStartMs", DELAY_MS);
+    cluster.up();
     let before = cluster.healed();
     let (writer, history) = (cluster.writer(), cluster.history());
     let url = format!("http://{}:2380", cluster.addresses.host(77));
     let (added, unlisted_at) = added_by_hand(&cluster, "nobody", &url);
-    throughout("its time to start", Duration::from_secs(9), || {
+    let delay = Duration::from_millis(DELAY_MS);
+    throughout("its time to start", delay, || {
         let listed = cluster.answered().members.iter().any(|member| member.id == added);
         // A look may itself take long.
-        let is_due = unlisted_at.elapsed() >= Duration::from_secs(12);
+        let is_due = unlisted_at.elapsed() >= delay;
         if listed || is_due { Ok(()) } else { Err("it was removed too early") }
     });
     let after = cluster.healed();
@@ -154,13 +159,20 @@ fn a_member_added_by_hand_that_never_starts_is_removed_after_its_delay(engine: E
     cluster.verify(writer).none_failed();
 }
 
-fn a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted(engine: Engine) {
+fn a_peer_url_changed_by_hand_is_put_right_and_a_member_added_at_it_is_adopted(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
+    let before = cluster.members();
     let writer = cluster.writer();
     let node = cluster.follower();
-    let old = cluster.member_id(&node);
-    writer.goes_on(10);
-    // Both by hand, before the reconciler looks again.
+
+    let id = before[&node].hex();
+    let url = format!("http://{}:2380", cluster.addresses.host(66));
+    let updated = cluster.etcdctl_says(2, &["member", "update", &id, &url]);
+    assert_eq!(updated.trim(), format!("Updated member with ID {id} in cluster"));
+    assert_eq!(cluster.healed(), before);
+
+    // Both are done by hand before the reconciler looks again.
+    let old = before[&node].id;
     let (added, _) = cluster.while_up_is_frozen(|| {
         removed_by_hand(&cluster, old);
         added_by_hand(&cluster, &node, &cluster.spec.peer_url(&node))
@@ -201,34 +213,21 @@ fn a_stranger_that_joined_and_runs_is_named_but_never_removed(engine: Engine) {
     cluster.verify(writer).none_failed();
 }
 
-fn a_peer_url_changed_by_hand_is_put_right(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let before = cluster.members();
-    let writer = cluster.writer();
-    let node = cluster.follower();
-    let id = before[&node].hex();
-    let url = format!("http://{}:2380", cluster.addresses.host(66));
-    let updated = cluster.etcdctl_says(2, &["member", "update", &id, &url]);
-    assert_eq!(updated.trim(), format!("Updated member with ID {id} in cluster"));
-    assert_eq!(cluster.healed(), before);
-    cluster.verify(writer).none_failed();
-}
-
-/// A healthy member is replaced under load, and no client notices.
+/// A healthy member is replaced during `rate` writes a second, and no client notices.
 #[track_caller]
-fn replaced_under_load(engine: Engine, choose: impl Fn(&Cluster) -> String) {
+fn replaced_under_load(engine: Engine, choose: impl Fn(&Cluster) -> String, rate: u16) {
     let cluster = Cluster::ready_on(engine, 3);
     let history = cluster.history();
     let node = choose(&cluster);
     let old = cluster.member_id(&node);
-    let writer = quorate_testkit::writer::Writer::start(&cluster.endpoints(), 200);
-    writer.goes_on(200);
+    let writer = Writer::start(&cluster.endpoints(), rate.into());
+    writer.goes_on(rate.into());
     // Without -y it asks before it touches a healthy member, and there is nobody to answer.
     let asked = cluster.quorate(&["replace", &node]);
     assert_ne!(asked.code, Some(0), "{asked:#?}");
     cluster.quorate(&["replace", &node, "-y"]).ok();
     let new = cluster.replaced(&node, old);
-    writer.goes_on(200);
+    writer.goes_on(rate.into());
     let written = cluster.verify(writer);
     eprintln!("{} writes, the slowest took {:?}", written.acked.len(), written.slowest());
     // The goal of 2 s is the benchmark's; here, others may keep the machine busy.
@@ -239,10 +238,14 @@ fn replaced_under_load(engine: Engine, choose: impl Fn(&Cluster) -> String) {
     assert!(asides.iter().any(|dir| dir.to_string_lossy().contains(&former)), "{asides:?}");
 }
 
+fn the_healthy_leader_is_replaced_on_request_and_no_write_fails(engine: Engine) {
+    replaced_under_load(engine, Cluster::leader, 20);
+}
+
 fn a_healthy_follower_is_replaced_on_request_without_a_failed_or_slow_write(engine: Engine) {
-    replaced_under_load(engine, Cluster::follower);
+    replaced_under_load(engine, Cluster::follower, 200);
 }
 
 fn the_healthy_leader_is_replaced_on_request_without_a_failed_or_slow_write(engine: Engine) {
-    replaced_under_load(engine, Cluster::leader);
+    replaced_under_load(engine, Cluster::leader, 200);
 }

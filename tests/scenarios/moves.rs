@@ -176,7 +176,7 @@ fn clients_move_to_a_standby_and_back_without_a_lost_write(engine: Engine) {
     standby.start_up(&[]);
     standby.told_in_order(&["RelayInUse"]);
     let writer = standby.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     delete_dir(standby.data("etcd2"));
     standby.told_in_order(&["remove", "promote"]);
     says(&standby, 3, "clients are relayed");
@@ -186,7 +186,7 @@ fn clients_move_to_a_standby_and_back_without_a_lost_write(engine: Engine) {
 
     assert_eq!(standby.quorate(&["promote"]).code, Some(2), "nobody has said yes");
     promote(&standby);
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     assert!(source.etcdctl(3, &["put", "late", "write"]).text().contains("corrupt cluster"));
     says(&source, 3, "a standby has fenced it");
     says(&standby, 3, "the former source still runs");

@@ -9,7 +9,7 @@ use quorate_agent::home::ClusterHome;
 use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spec};
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
 use quorate_reconcile::{Outcome, carry_out};
-use quorate_testkit::cluster::{Cluster, HASTY};
+use quorate_testkit::cluster::{Cluster, PAST_HASTY};
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Signal, while_stalled};
 use quorate_testkit::wait::{SOON, eventually, throughout};
@@ -36,14 +36,10 @@ fn status_does_not_take_a_slow_answer_for_a_lost_quorum(engine: Engine) {
 }
 
 fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched(engine: Engine) {
-    let mut cluster = Cluster::declared_on(engine, 3);
-    cluster.spec.remediation = vec![HASTY.to_owned()];
-    cluster.write_spec();
-    cluster.up();
-    cluster.healed();
+    let cluster = Cluster::hasty_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let promised = cluster.verify(writer);
     eventually("a user", SOON, || {
         let ran = cluster.etcdctl(3, &["user", "add", "root:secret"]);
@@ -62,7 +58,7 @@ fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched(engin
     eventually("status to say that reading is refused", SOON, is_told);
     let names = cluster.spec.names();
     let engines: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
-    throughout("the members, while nobody may look", Duration::from_secs(6), || {
+    throughout("the members, while nobody may look", PAST_HASTY, || {
         // Again: on a busy machine one look may come too late.
         eventually("status to say so all the time", SOON, is_told);
         let all_run = engines.iter().all(|engine| engine.is_alive());
@@ -95,7 +91,7 @@ fn a_running_members_lost_settings_cost_a_restart_and_no_member(engine: Engine) 
     let process = cluster.engine(&node);
     let good = fs::read(&settings).unwrap();
     fs::write(&settings, "ETCD_NAME='half\n").unwrap();
-    throughout("the member with unreadable settings", Duration::from_secs(8), || {
+    throughout("the member with unreadable settings", PAST_HASTY, || {
         if !process.is_alive() {
             return Err("its engine was stopped".to_owned());
         }
@@ -152,7 +148,7 @@ fn an_engine_that_nobody_wrote_down_is_found_by_its_lock(engine: Engine) {
 fn safety_6_a_step_planned_before_another_failure_is_refused(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.kill_up();
     let wanted = wanted(&cluster);
     let home = ClusterHome::new(cluster.home.path());
@@ -215,7 +211,7 @@ fn wanted(cluster: &Cluster) -> Wanted {
 fn a_second_ctrl_c_stops_members_that_hang(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let promised = cluster.verify(writer);
     let frozen = cluster.engine("etcd1");
     frozen.signal(Signal::STOP);

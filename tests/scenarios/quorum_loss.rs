@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_cluster::{Exit, ExitKind, MemberId, Timestamp, founding_cluster_id};
 use quorate_home::NodeHome;
-use quorate_testkit::cluster::Cluster;
+use quorate_testkit::cluster::{Cluster, PAST_HASTY};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
@@ -21,7 +21,9 @@ on_both_engines![
     two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back,
     two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster,
     two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were,
+    #[ignore = "slow, so the release check runs it"]
     a_survivor_restarted_without_a_quorum_is_left_in_peace,
+    #[ignore = "slow, so the release check runs it"]
     all_disks_lost_is_told_and_never_founded_again,
     a_cluster_that_a_bad_binary_called_damaged_comes_back,
     a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again,
@@ -62,7 +64,7 @@ fn says(cluster: &Cluster, words: &[&str]) {
 fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back(engine: Engine) {
     let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let safe = cluster.home.dir().join("safe");
     fs::create_dir(&safe).unwrap();
     cluster.while_up_is_frozen(|| {
@@ -89,7 +91,7 @@ fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back(eng
 
     let owned = property(&cluster);
     let survivor = cluster.engine("etcd1");
-    throughout("what the nodes own", Duration::from_secs(8), || {
+    throughout("what the nodes own", PAST_HASTY, || {
         let now = property(&cluster);
         if now != owned {
             return Err(format!("{now:#?} instead of {owned:#?}"));
@@ -103,7 +105,7 @@ fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back(eng
         fs::rename(safe.join(node), data).unwrap();
     }
     assert_eq!(cluster.healed(), before, "the same members, from the data that came back");
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer);
 }
 
@@ -117,7 +119,7 @@ fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster(engine:
     let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let history = cluster.history();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     cluster.while_up_is_frozen(|| {
         cluster.kill_node("etcd2");
         cluster.kill_node("etcd3");
@@ -129,14 +131,14 @@ fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster(engine:
     for node in ["etcd1", "etcd2"] {
         assert_eq!(after[node], before[node], "{node} could be saved");
     }
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer);
 }
 
 fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were(engine: Engine) {
     let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let engines = ["etcd2", "etcd3"].map(|node| cluster.engine(node));
     for engine in engines {
         engine.signal(Signal::STOP);
@@ -146,7 +148,7 @@ fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were(engine
         assert_eq!(report.row(node).health, "silent", "{report:#?}");
     }
     let owned = property(&cluster);
-    throughout("the frozen members' lives", Duration::from_secs(8), || {
+    throughout("the frozen members' lives", PAST_HASTY, || {
         if !engines.iter().all(|engine| engine.is_alive()) {
             return Err("a frozen member was killed although no quorum could spare it".to_owned());
         }
@@ -161,14 +163,14 @@ fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were(engine
         engine.signal(Signal::CONT);
     }
     assert_eq!(cluster.healed(), before);
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer);
 }
 
 fn a_survivor_restarted_without_a_quorum_is_left_in_peace(engine: Engine) {
     let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let safe = cluster.home.dir().join("safe");
     fs::create_dir(&safe).unwrap();
     cluster.while_up_is_frozen(|| {
@@ -208,14 +210,14 @@ fn a_survivor_restarted_without_a_quorum_is_left_in_peace(engine: Engine) {
         fs::rename(safe.join(node), cluster.data(node)).unwrap();
     }
     assert_eq!(cluster.healed(), before);
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer);
 }
 
 fn all_disks_lost_is_told_and_never_founded_again(engine: Engine) {
     let cluster = Cluster::hasty_on(engine, 3);
     let writer = cluster.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     drop(writer);
     cluster.while_up_is_frozen(|| {
         for node in cluster.spec.names() {
@@ -263,7 +265,7 @@ fn calls_damaged(cluster: &Cluster, node: &str, member: u64) {
 fn a_cluster_that_a_bad_binary_called_damaged_comes_back(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let promised = cluster.verify(writer);
     promised.none_failed();
     assert_eq!(cluster.interrupt_up(Signal::INT), Some(0));
@@ -283,7 +285,7 @@ fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again(engine: Engine
     let mut cluster = Cluster::hasty_on(engine, 1);
     let before = cluster.members();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let refused = cluster.quorate(&["replace", "etcd1", "-y"]);
     assert_ne!(refused.code, Some(0), "{refused:#?}");
     let process = cluster.engine("etcd1");
@@ -303,7 +305,7 @@ fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again(engine: Engine
     let report = no_quorum(&cluster);
     assert_eq!(report.row("etcd1").disk.as_deref(), Some("empty"), "{report:#?}");
     says(&cluster, &["RecoveryRequired", "quorate recover"]);
-    throughout("the absence of a second cluster", Duration::from_secs(5), || {
+    throughout("the absence of a second cluster", PAST_HASTY, || {
         let data = cluster.data("etcd1").join("member").exists();
         if data { Err("founded again") } else { Ok(()) }
     });

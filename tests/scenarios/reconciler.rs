@@ -10,25 +10,45 @@ use quorate_testkit::process::Signal;
 use quorate_testkit::wait::{SOON, eventually};
 
 on_both_engines![
-    members_outlive_a_killed_up_and_the_next_one_adopts_them,
-    a_second_up_on_the_same_home_is_refused_and_told_who_holds_it,
+    members_outlive_a_refused_and_a_killed_up_and_the_next_one_adopts_them,
+    up_killed_after_each_step_of_one_replacement_finishes_it,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_around_every_step_of_a_requested_replacement_finishes_it,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_around_the_stop_of_a_frozen_member_finishes_its_replacement,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_around_the_removal_of_a_frozen_member_finishes_its_replacement,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_around_the_addition_for_a_frozen_member_finishes_its_replacement,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_around_every_step_of_a_lost_disks_replacement_finishes_it,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_while_it_moves_a_member_finishes_the_move,
+    #[ignore = "slow, so the release check runs it"]
     up_killed_while_it_forgets_a_node_finishes_that,
-    up_killed_at_any_time_under_load_is_no_event,
 ];
 
-fn members_outlive_a_killed_up_and_the_next_one_adopts_them(engine: Engine) {
+fn members_outlive_a_refused_and_a_killed_up_and_the_next_one_adopts_them(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let names = cluster.spec.names();
     let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
+
+    let second = cluster.run_up();
+    assert_eq!(second.code, Some(5), "{second:#?}");
+    let holder = cluster.up_process().pid.to_string();
+    assert!(second.stderr.contains(&holder), "{second:#?}");
+    assert_eq!(second.stderr.lines().count(), 1, "{second:#?}");
+
+    // Each of these is killed at another point of its start.
+    for millis in [20, 40, 80, 160, 320] {
+        cluster.kill_up();
+        cluster.start_up(&[]);
+        std::thread::sleep(Duration::from_millis(millis));
+    }
+
     cluster.kill_up();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let (_, report) = cluster.status();
     assert!(report.up.is_none(), "nobody holds the home: {report:#?}");
     cluster.up();
@@ -48,18 +68,22 @@ fn members_outlive_a_killed_up_and_the_next_one_adopts_them(engine: Engine) {
     cluster.verify(writer).none_failed();
 }
 
-fn a_second_up_on_the_same_home_is_refused_and_told_who_holds_it(engine: Engine) {
+fn up_killed_after_each_step_of_one_replacement_finishes_it(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
-    let writer = cluster.writer();
-    let names = cluster.spec.names();
-    let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
-    let second = cluster.run_up();
-    assert_eq!(second.code, Some(5), "{second:#?}");
-    let holder = cluster.up_process().pid.to_string();
-    assert!(second.stderr.contains(&holder), "{second:#?}");
-    assert_eq!(second.stderr.lines().count(), 1, "{second:#?}");
-    let now: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
-    assert_eq!(now, running, "the refused `up` touched something");
+    let (writer, history) = (cluster.writer(), cluster.history());
+    let node = cluster.follower();
+    let old = cluster.member_id(&node);
+
+    cluster.kill_up();
+    cluster.kill_node(&node);
+    delete_dir(cluster.data(&node));
+    for step in ["remove", "add-learner", "start", "promote"] {
+        cluster.up_aborts_at(&format!("{step}:after"));
+    }
+
+    cluster.up();
+    let new = cluster.replaced(&node, old);
+    history.stop().replaced_in_the_safe_order(old, new);
     cluster.verify(writer).none_failed();
 }
 
@@ -181,20 +205,4 @@ fn up_killed_while_it_forgets_a_node_finishes_that(engine: Engine) {
         }
         cluster.verify(writer).none_failed();
     }
-}
-
-fn up_killed_at_any_time_under_load_is_no_event(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let (before, writer) = (cluster.members(), cluster.writer());
-    let mut pause = Duration::from_millis(20);
-    for _ in 0..5 {
-        cluster.kill_up();
-        cluster.start_up(&[]);
-        std::thread::sleep(pause);
-        pause *= 2;
-    }
-    cluster.kill_up();
-    cluster.up();
-    assert_eq!(cluster.healed(), before);
-    cluster.verify(writer).none_failed();
 }

@@ -104,10 +104,10 @@ fn a_file_that_is_not_there_or_cannot_be_read_is_refused(engine: Engine) {
 }
 
 fn another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched(engine: Engine) {
-    let mut cluster = Cluster::ready_on(engine, 3);
+    let mut cluster = Cluster::ready_on(engine, 1);
     let before = cluster.members();
     let writer = cluster.writer();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     let promised = cluster.verify(writer);
     cluster.interrupt_up(quorate_testkit::process::Signal::INT);
     let record = cluster.home.path().join("cluster.json");

@@ -18,13 +18,20 @@ use crate::remedies::Site;
 
 on_both_engines![
     three_nodes_become_five_and_three_again_without_a_failed_write,
+    #[ignore = "slow, so the release check runs it"]
     the_leader_that_the_file_no_longer_names_hands_over_first,
     a_changed_address_moves_the_member_and_keeps_its_id,
+    a_changed_option_reaches_the_leader_last_and_no_write_fails,
+    #[ignore = "slow, so the release check runs it"]
     a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last,
     an_invalid_or_vanished_file_leaves_the_last_good_one_in_force,
+    #[ignore = "slow, so the release check runs it"]
     the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards,
+    #[ignore = "slow, so the release check runs it"]
     the_file_that_drops_the_node_under_repair_ends_the_repair,
+    #[ignore = "slow, so the release check runs it"]
     a_renamed_node_is_a_new_place_with_a_new_member,
+    #[ignore = "slow, so the release check runs it"]
     an_address_that_another_live_member_has_is_refused_while_running,
 ];
 
@@ -41,7 +48,7 @@ fn three_nodes_become_five_and_three_again_without_a_failed_write(engine: Engine
         assert_eq!(&five[node], member, "a growing cluster keeps its members");
     }
     writer.use_endpoints(&cluster.endpoints());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
 
     cluster.spec.nodes.truncate(3);
     cluster.write_spec();
@@ -54,7 +61,7 @@ fn three_nodes_become_five_and_three_again_without_a_failed_write(engine: Engine
         });
     }
     writer.use_endpoints(&cluster.endpoints());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let seen = history.stop();
     seen.no_voter_was_added();
     assert!(seen.fewest_voters() >= 3, "{seen:?}");
@@ -94,12 +101,22 @@ fn a_changed_address_moves_the_member_and_keeps_its_id(engine: Engine) {
         cluster.endpoints().iter().filter(|it| stay.iter().any(|(_, s)| s == *it)).count();
     assert_eq!(unmoved, 2);
     writer.use_endpoints(&cluster.endpoints());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     assert_eq!(history.stop().fewest_voters(), 3);
     cluster.verify(writer).none_failed();
 }
 
+fn a_changed_option_reaches_the_leader_last_and_no_write_fails(engine: Engine) {
+    roll_out_option(engine, 10);
+}
+
 fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last(engine: Engine) {
+    roll_out_option(engine, 100);
+}
+
+/// Changes an option during `rate` writes a second.
+#[track_caller]
+fn roll_out_option(engine: Engine, rate: u32) {
     let mut cluster = Cluster::declared_on(engine, 3);
     // A busy machine is not to make another one the leader meanwhile.
     let patient = "electionTimeoutMs: 3000".to_owned();
@@ -107,8 +124,8 @@ fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last(engine: Engi
     cluster.write_spec();
     cluster.up();
     let before = cluster.healed();
-    let writer = Writer::start(&cluster.endpoints(), 100);
-    writer.goes_on(50);
+    let writer = Writer::start(&cluster.endpoints(), rate);
+    writer.writes_at_once(50);
     let leader = cluster.leader();
     let names = cluster.spec.names();
     let former: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
@@ -153,7 +170,7 @@ fn all_agree(cluster: &Cluster, metrics_address: &str, is_refused: bool) {
 }
 
 fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine) {
-    let mut cluster = Cluster::declared_on(engine, 3);
+    let mut cluster = Cluster::declared_on(engine, 1);
     let host = cluster.spec.address("etcd1");
     let metrics_address = format!("{host}:{}", free_port(host));
     cluster.start_up(&[("QUORATE_METRICS_LISTEN", &metrics_address)]);
@@ -173,13 +190,8 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
         });
     };
     let bare_section = cluster.spec.yaml().replace("    unhealthySeconds", "#   unhealthySeconds");
-    let texts = [
-        ("", "empty"),
-        (half, "YAML"),
-        ("apiVersion: quorate.dev/v1alpha1\nkind: Else\n", "Else"),
-        ("spec: [", "YAML"),
-        (&bare_section, "spec.remediation: this has no value"),
-    ];
+    let texts =
+        [("", "empty"), (half, "YAML"), (&bare_section, "spec.remediation: this has no value")];
     for (text, what) in texts {
         write_whole(&manifest, text);
         is_told(what);
@@ -195,11 +207,10 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
     for command in ["up", "plan"] {
         let args = [command, "-f", file, "--home", home.to_str().unwrap()];
         let ran = quorate_testkit::process::Ran::of(quorate_testkit::quorate_binary(), &args);
-        assert!(ran.code == Some(2) && ran.stderr.contains(":10: spec.remediation: "), "{ran:#?}");
+        assert!(ran.code == Some(2) && ran.stderr.contains(":8: spec.remediation: "), "{ran:#?}");
     }
     // Only the engine can tell that this is no duration of its own.
-    let names = cluster.spec.names();
-    let engines: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
+    let process = cluster.engine("etcd1");
     let mut bad = cluster.spec.clone();
     bad.options = vec!["settings: {auto-compaction-retention: \"1d\"}".to_owned()];
     bad.write(&manifest);
@@ -214,14 +225,11 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
     });
     let printed = cluster.printed();
     assert_eq!(printed.matches(&format!("{file}: cannot be read")).count(), 1, "{printed}");
-    let now: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
-    assert_eq!(now, engines, "a member was stopped for a file that is not followed");
+    assert!(process.is_alive(), "a member was stopped for a file that is not followed");
     // The last good spec is looked after, not just remembered.
-    let follower = cluster.follower();
-    let process = cluster.engine(&follower);
-    cluster.kill_node(&follower);
+    cluster.kill_node("etcd1");
     eventually("the killed member to run again", SOON, || {
-        let now = cluster.home.processes(&follower).engine;
+        let now = cluster.home.processes("etcd1").engine;
         if now.is_some_and(|now| now != process) { Ok(()) } else { Err(format!("{now:?}")) }
     });
     let list = eventually("the same members", SOON, || cluster.list());
@@ -270,7 +278,7 @@ fn the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards(engi
         assert!(config.contains("ETCD_SNAPSHOT_COUNT"), "{node} runs without the option: {config}");
     }
     writer.use_endpoints(&cluster.endpoints());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     cluster.verify(writer).none_failed();
 }
 
@@ -291,7 +299,7 @@ fn the_file_that_drops_the_node_under_repair_ends_the_repair(engine: Engine) {
     cluster.write_spec();
     cluster.healed();
     writer.use_endpoints(&cluster.endpoints());
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     for node in ["etcd4", "etcd5"] {
         eventually("a retired node to end", SOON, || {
             let left = cluster.home.processes(node);

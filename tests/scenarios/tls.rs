@@ -57,7 +57,7 @@ fn use_tls(writer: &Writer, cluster: &Cluster, dir: &Path) {
     let client = Client::with_tls(SOON, bundles.connector(&Purpose::Root, None).unwrap());
     let open = |url: String| (url.clone(), client.open_channel(&url).unwrap());
     writer.use_channels(block_on(async { tls_endpoints(cluster).into_iter().map(open).collect() }));
-    writer.goes_on(10);
+    writer.writes_at_once(10);
 }
 
 /// A put with an unmodified etcdctl, which has the CAs of one directory and the pair of another.

@@ -167,7 +167,7 @@ fn up_prints_plain_lines_and_ends_in_order_with_its_data_kept(engine: Engine) {
     let cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let promised = cluster.verify(writer);
 
     for signal in [Signal::INT, Signal::TERM] {
@@ -223,7 +223,7 @@ fn up_without_a_file_runs_three_nodes_on_ports_that_it_keeps(engine: Engine) {
     };
     assert_eq!(list().matches(", started, ").count(), 3, "{}", list());
     let writer = Writer::start(&endpoints, 20);
-    writer.goes_on(20);
+    writer.writes_at_once(20);
     let written = writer.stop();
     written.none_failed();
 
@@ -316,7 +316,7 @@ fn status_and_plan_tell_what_is_and_change_nothing(engine: Engine) {
 fn the_check_of_all_scenarios_finds_a_write_that_was_lost() {
     let cluster = Cluster::ready(1);
     let writer = cluster.writer();
-    writer.goes_on(5);
+    writer.writes_at_once(5);
     let mut written = writer.stop();
     let latency = written.slowest();
     written.acked.push(Acked { key: format!("{PREFIX}never/sent"), latency });

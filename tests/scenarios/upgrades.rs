@@ -117,7 +117,8 @@ fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails(en
     let store = cluster.home.dir().join("store");
     let backup =
         format!("store: {{path: {}}}, changesSeconds: 0, drillSchedule: never", store.display());
-    cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"canaryStartMs": 5000}"#)]);
+    let cluster = cluster.with_delay("canaryStartMs", 5000);
+    cluster.start_up(&[]);
     // A store that does not exist would hold up the bootstrap.
     cluster.healed();
     cluster.declare(&[&format!("backup: {{{backup}}}")]);

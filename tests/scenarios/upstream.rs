@@ -9,7 +9,9 @@ use quorate_testkit::wait::{SOON, eventually};
 use quorate_testkit::{on_etcd, wire};
 
 on_etcd![
+    #[ignore = "slow, so the release check runs it"]
     a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again,
+    #[ignore = "slow, so the release check runs it"]
     a_leader_hands_over_before_it_hashes_a_large_store,
 ];
 
@@ -43,7 +45,7 @@ fn a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again(engine: Engine)
     let (writer, other) = (cluster.writer(), cluster.members().into_keys().find(|it| *it != node));
     cluster.kill_up();
     cluster.kill_node(&other.expect("another node"));
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.up();
     cluster.healed();
     cluster.verify(writer);
@@ -61,7 +63,7 @@ fn a_leader_hands_over_before_it_hashes_a_large_store(engine: Engine) {
         if cluster.leader() == leader { Err(cluster.printed()) } else { Ok(()) }
     });
     cluster.write_spec();
-    writer.goes_on(10);
+    writer.writes_at_once(10);
     cluster.verify(writer);
     assert_eq!(cluster.healed(), members);
 }
