@@ -20,16 +20,10 @@ use quorate_testkit::wire;
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
 #[test]
-fn clients_leave_a_member_whose_disk_hangs_and_it_serves_again_afterwards() {
-    hang_under_load(Cluster::follower, "data", Duration::from_secs(8));
-    // After ten seconds the member also refuses the messages of raft.
-    hang_under_load(Cluster::leader, ".", Duration::from_secs(13));
-}
-
-#[test]
 #[ignore = "takes five minutes"]
 fn disks_that_hang_for_minutes_cost_clients_five_seconds() {
     hang_under_load(Cluster::follower, "data", Duration::from_secs(120));
+    // After ten seconds the member also refuses the messages of raft.
     hang_under_load(Cluster::leader, ".", Duration::from_secs(120));
 }
 

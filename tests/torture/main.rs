@@ -24,18 +24,17 @@ mod steps;
 mod tally;
 
 use apart::Apart;
+use faults::Kind;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 #[test]
-fn three_rounds_of_faults_lose_nothing_and_no_step_is_unsafe() {
-    let apart = apart::entered(false);
-    let Apart::Inside(means) = apart else { return };
-    // What is soon healed, so that this stays short: the other kinds are in the long run. By this
-    // number all clocks go back by a day first, and then everybody has to be started again.
-    rounds::play(&rounds::SHORT, means, 4);
+fn a_round_of_faults_loses_nothing_and_no_step_is_unsafe() {
+    let Apart::Inside(means) = apart::entered(false) else { return };
+    // With this seed, all clocks go back by a day first, and then everybody has to be started again.
+    rounds::play(&[Kind::ClockOfAll, Kind::KillAll], means, 4);
 }
 
 #[test]

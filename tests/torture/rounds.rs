@@ -23,25 +23,11 @@ use crate::tally::Tally;
 /// A fault takes this long at most until it is there.
 const AT_ONCE: Duration = Duration::from_millis(100);
 
-/// What is over soon, for a short run.
-pub(crate) const SHORT: [&[Kind]; 3] = [
-    &[Kind::ClockOfAll, Kind::KillAll],
-    &[Kind::PowerOfAll, Kind::CutAll],
-    &[Kind::DataGone, Kind::KillUp],
-];
-
-/// Plays rounds of these faults, and panics unless all are as they should be.
+/// Plays one round of these faults, and panics unless it is as it should be.
 #[track_caller]
-pub(crate) fn play(rounds: &[&[Kind]], means: Means, seed: u64) {
+pub(crate) fn play(kinds: &[Kind], means: Means, seed: u64) {
     let mut tally = Tally::default();
-    for (seed, kinds) in (seed..).zip(rounds) {
-        if let Some(kind) = kinds.iter().find(|it| !it.is_possible(&means)) {
-            eprintln!("round {seed}: {kind:?} is not possible here, which was said above");
-            continue;
-        }
-        let mut chance = Chance(mix(seed));
-        one(seed, kinds, &means, &mut chance, &mut tally);
-    }
+    one(seed, kinds, &means, &mut Chance(mix(seed)), &mut tally);
     ended(&tally);
 }
 

@@ -121,6 +121,7 @@ fn flip(path: &Path, seed: u64) {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_damaged_store_is_made_anew_from_a_log_that_is_whole() {
     let case = Case::with_whole_logs();
     let (served, ended) = case.each_damage();
@@ -131,6 +132,7 @@ fn a_damaged_store_is_made_anew_from_a_log_that_is_whole() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_damaged_store_whose_log_was_purged_is_data_damaged_and_never_served() {
     let case = Case::with_purged_logs();
     let (_, ended) = case.each_damage();
@@ -144,6 +146,7 @@ fn a_damaged_store_whose_log_was_purged_is_data_damaged_and_never_served() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_former_copy_of_the_data_that_is_put_back_ends_that_node_or_is_brought_up_to_date() {
     let case = Case::with_whole_logs();
     let (data, kept) = (case.victim().data(), case.victim().home.with_extension("kept"));

@@ -79,6 +79,7 @@ fn a_clean_restart_and_kill_9_of_all_keep_every_key_and_the_revision() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn three_thousand_keys_of_fifty_clients_are_on_all_members() {
     let nodes = Nodes::of(3).run();
     let clients = (0..50).map(|client| {
@@ -138,6 +139,7 @@ fn a_txn_with_several_puts_is_one_revision_on_every_member() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_lease_expires_on_every_member_also_when_its_leader_is_killed() {
     let mut nodes = Nodes::of(3).run();
     for kills in [false, true] {

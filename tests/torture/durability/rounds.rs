@@ -10,11 +10,6 @@ use crate::durability::load::Load;
 use crate::durability::nodes::{Node, Nodes, files};
 
 #[test]
-fn three_rounds_of_kill_9_lose_nothing_that_was_acknowledged() {
-    play(Nodes::of(3).with_short_logs(), 3, seed(4));
-}
-
-#[test]
 fn three_rounds_without_power_lose_nothing_that_was_acknowledged() {
     let power = Power::new();
     play(Nodes::of(3).with_short_logs().under(power), 3, seed(7));

@@ -29,11 +29,13 @@ fn a_wiped_member_catches_up_by_snapshot_under_load_and_is_promoted() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_wiped_member_catches_up_when_it_is_killed_in_the_midst_of_the_snapshot() {
     wiped(Broken::Receiver);
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_wiped_member_catches_up_when_the_sender_is_killed_in_the_midst_of_the_snapshot() {
     wiped(Broken::Sender);
 }
