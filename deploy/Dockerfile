@@ -30,7 +30,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     /quorate --version
 
 FROM scratch
-ARG VERSION=0.5.0
+ARG VERSION=0.6.0
 ARG QUORATE_SOURCE_URL
 LABEL org.opencontainers.image.title="quorate" \
       org.opencontainers.image.description="Bootstraps, repairs and upgrades etcd clusters" \

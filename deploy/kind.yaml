@@ -16,4 +16,4 @@ kubeadmConfigPatches:
     etcd:
       local:
         imageRepository: localhost/quorate
-        imageTag: 3.7.3-quorate.0.5.0
+        imageTag: 3.7.3-quorate.0.6.0

@@ -8,7 +8,7 @@
 # | cluster.yaml, home/ | A stopped cluster of three with history, a lease, and TLS and users if the release has them |
 # | expected/, snapshot.db | What its members have answered last, and their snapshot if the release has those |
 # | backups/, backup.key | Its encrypted backups, with changes after the full one |
-# | host/ | The home of one of three hosts |
+# | host/ | The home of one of three hosts, with an applied spec if the release records commands |
 # | care.yaml, care/, care-backups/ | An agent that has looked after the cluster as external members |
 #
 # It needs root, etcdctl, age-keygen and jq. All runs in namespaces of its own, below /srv/fixture, so
@@ -23,6 +23,7 @@ program=$(realpath "$2")
 cd "$(dirname "$0")/.."
 repository=$PWD
 fields=$(git show "$commit:crds/etcdclusters.quorate.dev.yaml" | sed -n '/^ \{10\}spec:$/,/^ \{10\}status:$/p')
+command_log=$(git ls-tree "$commit" crates/agent/src/home/command_log.rs)
 
 # The program and the repository are opened first, in case they are below /srv.
 exec 3<"$program" 4>"$repository/tests/fixtures/$commit.tar.gz"
@@ -140,6 +141,9 @@ add_host() {
     mkdir "/srv/host$1"
     cluster_file hosts nodes: '- {name: n1, address: 192.0.2.1}' '- {name: n2, address: 192.0.2.2}' \
         '- {name: n3, address: 192.0.2.3}' >"/srv/host$1/cluster.yaml"
+    if has_field tls; then
+        echo '  tls: {peer: {mode: Disabled}, client: {mode: Disabled}}' >>"/srv/host$1/cluster.yaml"
+    fi
 }
 
 run_hosts() {
@@ -155,6 +159,10 @@ run_hosts() {
     agent=$!
     wait_for grep -q '3 of 3 voters healthy' /srv/host1.log
     wait_for grep -q acknowledgedIndex host/host.json
+    if [ -n "$command_log" ]; then
+        { cat /srv/host1/cluster.yaml; echo '  remediation: {unhealthySeconds: 900}'; } >/srv/applied.yaml
+        wait_for ip netns exec host1 quorate apply -f /srv/applied.yaml --home host -y
+    fi
     stop $agent
     ip netns exec host1 quorate down --home host >/dev/null
 }

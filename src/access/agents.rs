@@ -135,7 +135,11 @@ impl Agents {
             bail!("no quorum answers, so nothing was applied")
         };
 
-        let mut request = self.send_request(&spec, &observation).await?;
+        if !self.does_own_agent_answer(&observation).await? {
+            bail!("nothing was applied: run this on a host of the cluster whose agent is running");
+        }
+
+        let mut request = SpecRequest::send(&self.0, &spec, ProcessRef::current()?)?;
         let (previous, observer) = (self.0.spec().text.clone(), &mut self.0);
         let adopted = async {
             loop {
@@ -148,10 +152,7 @@ impl Agents {
                     );
                 }
 
-                let is_granted = match &mut request {
-                    Some(request) => request.follow(observer)?,
-                    None => true,
-                };
+                let is_granted = request.follow(observer)?;
                 if is_granted && observation.is_spec_committed {
                     return Ok(observation);
                 }
@@ -166,25 +167,6 @@ impl Agents {
 
         self.wait_for_late_agents(result?).await;
         Ok(())
-    }
-
-    /// `None` if the spec is in force already, and an agent of the previous release would ignore the request.
-    async fn send_request(
-        &self,
-        spec: &HostSpec,
-        observation: &HostObservation,
-    ) -> Result<Option<SpecRequest>> {
-        if !self.does_own_agent_answer(observation).await? {
-            bail!("nothing was applied: run this on a host of the cluster whose agent is running");
-        }
-
-        if spec.text == self.0.spec().text && !observation.can_reapply_spec() {
-            let note = "some agents run the previous release, so cluster files that were edited on \
-                        the hosts can still change the spec";
-            show_finding(Finding::Note(note.to_owned()));
-            return Ok(None);
-        }
-        Ok(Some(SpecRequest::send(&self.0, spec, ProcessRef::current()?)?))
     }
 
     async fn does_own_agent_answer(&self, observation: &HostObservation) -> Result<bool> {

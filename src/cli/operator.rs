@@ -64,7 +64,7 @@ Environment:
 
 Examples:
   quorate crd | kubectl apply --server-side -f -
-  quorate operator --node-image quorate:0.5.0 --no-lease     outside of a pod, for a try
+  quorate operator --node-image quorate:0.6.0 --no-lease     outside of a pod, for a try
   helm install quorate charts/quorate -n quorate-system --create-namespace";
 
 /// A DNS name has at most 253 characters, of which a Service and its namespace take up to 132.

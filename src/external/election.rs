@@ -5,7 +5,7 @@
 //! with the votes of most voters' hosts does the upkeep. Two majorities would have a vote in common.
 //!
 //! Each votes for the lowest address at which an agent answers. If it hears of an agent whose file names an
-//! address, as all of release 0.4 do, it votes for that address.
+//! address, it votes for that address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -252,8 +252,8 @@ mod tests {
         assert_eq!(hosts.run(16).unwrap(), "a");
 
         // Such an agent waits while it sees another claim.
-        let of_former_release = r#"{"doesUpkeep": false, "upkeepAddress": "b"}"#;
-        hosts.pages.insert("c".to_owned(), serde_json::from_str(of_former_release).unwrap());
+        let with_address_in_file = r#"{"doesUpkeep": false, "upkeepAddress": "b"}"#;
+        hosts.pages.insert("c".to_owned(), serde_json::from_str(with_address_in_file).unwrap());
         assert_eq!(hosts.run(16).unwrap(), "b");
 
         hosts.pages.get_mut("c").unwrap().upkeep_address = "c".to_owned();

@@ -17,7 +17,7 @@ const PAUSE_MEMORY_MS: u64 = 60_000;
 /// The most problems of one agent that are passed on.
 const MAX_PROBLEMS: usize = 8;
 
-/// This part of an agent's page. That of an agent of 0.4 is empty.
+/// This part of an agent's page.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct SettingsPage {

@@ -17,11 +17,11 @@ use super::wait::{seconds, throughout, until};
 
 /// A pod's mode is fixed for its life, so a client without TLS is never turned away if each pod that
 /// is ever seen passes this.
-fn assert_former_defaults(pods: &[Pod]) {
+fn assert_same_mode_and_requests(pods: &[Pod]) {
     for pod in pods {
         let mode = pod.annotations().get("quorate.dev/client-tls");
         assert_eq!(mode.map(String::as_str), Some("Preferred"), "{}", pod.name_any());
-        assert!(json!(pod)["spec"]["containers"][0]["resources"]["requests"].is_null());
+        assert_eq!(json!(pod)["spec"]["containers"][0]["resources"]["requests"]["cpu"], "100m");
     }
 }
 
@@ -44,8 +44,8 @@ async fn a_cluster_of_the_former_release_is_taken_over_without_a_restart_and_the
         let closed = create_closed(it, json!({"replicas": 1, "tls": {}})).await;
         it.delete_as("closed").await;
         // The writer speaks plain text from here to the end.
-        it.make(json!({"replicas": 3})).await;
-        assert_former_defaults(&it.pods().await);
+        it.make(json!({"replicas": 3, "tls": {"client": {"mode": "Preferred"}}})).await;
+        assert_same_mode_and_requests(&it.pods().await);
         let uids = async || it.pods().await.iter().map(ResourceExt::uid).collect::<BTreeSet<_>>();
         let before = uids().await;
 
@@ -61,14 +61,14 @@ async fn a_cluster_of_the_former_release_is_taken_over_without_a_restart_and_the
         it.settles(3, seconds(30)).await;
         it.writer().none_failed("another operator").await;
 
-        // Only the volumes say that this one has required certificates.
+        // The volumes and the CA that the former release has left are taken up again.
         assert_eq!(create_closed(it, json!({"replicas": 1})).await, closed);
         it.delete_as("closed").await;
 
         let member = it.member(&it.follower().await).await;
         it.delete_volume(member.volume.as_ref().expect("a volume")).await;
         it.replaced(&member).await;
-        assert_former_defaults(&it.pods().await);
+        assert_same_mode_and_requests(&it.pods().await);
         it.writer().none_failed("a member replaced among members of the former release").await;
 
         // Members of both releases run side by side meanwhile.
@@ -76,7 +76,7 @@ async fn a_cluster_of_the_former_release_is_taken_over_without_a_restart_and_the
         operator::run_image(&it.bed, operator::NEXT, &it.namespace, &image_now, &image_now).await;
         until("all members to run this release", seconds(120), async || {
             let pods = it.pods().await;
-            assert_former_defaults(&pods);
+            assert_same_mode_and_requests(&pods);
             let images: Vec<_> = pods.iter().map(image).collect();
             let all = images.len() == 3 && images.iter().all(|it| *it == image_now);
             if all { Ok(()) } else { Err(format!("{images:?}")) }
@@ -85,12 +85,13 @@ async fn a_cluster_of_the_former_release_is_taken_over_without_a_restart_and_the
         it.settles(3, seconds(60)).await;
         it.writer().none_failed("an upgrade of all members").await;
 
+        // Only the volumes say that this one admits clients without TLS.
         it.writer().pause().await;
         it.delete().await;
         it.apply(json!({"replicas": 3})).await;
         reaches(it, [Required, Preferred], "Settled").await;
-        assert_former_defaults(&it.pods().await);
-        assert_eq!(it.status().await.store.expect("a size").quota_mib, 2048);
+        assert_same_mode_and_requests(&it.pods().await);
+        assert_eq!(it.status().await.store.expect("a size").quota_mib, 200);
         it.writer().resume().await;
         it.writer().goes_on(50).await;
     })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
-use quorate_cluster::{AVOIDS_V2_VARIABLE, EtcdVersion, ExitKind, V2Api};
+use quorate_cluster::{AVOIDS_V2_VARIABLES, EtcdVersion, ExitKind, V2Api};
 use quorate_home::wal;
 use quorate_node::upstream::v2_requests::{self, Peers};
 
@@ -22,12 +22,14 @@ fn calls_v2(node: &Node, args: &[&str]) -> bool {
 fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snapshot() {
     let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
-    let restart = |start: Start| {
+    let [variable, variable_of_0_5] = AVOIDS_V2_VARIABLES;
+    let restart_with = |start: Start, name: &str| {
         node.stop();
-        node.run(start.set(AVOIDS_V2_VARIABLE, "true"));
+        node.run(start.set(name, "true"));
         node.serves();
         (calls_v2(node, &["ls"]), node.state().unwrap().etcd.unwrap().v2_api)
     };
+    let restart = |start: Start| restart_with(start, variable);
     let upgrade = || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(v2_requests::check_log(EtcdVersion(3, 6), &node.home))
@@ -49,7 +51,7 @@ fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snaps
     eventually("the key is only in a snapshot", || {
         wal::summarize(&node.home.data_dir()).ok()?.filter(|it| it.last_v2_request.is_none())
     });
-    assert_eq!(restart(start.clone()), (true, V2Api::KeptForKeys));
+    assert_eq!(restart_with(start.clone(), variable_of_0_5), (true, V2Api::KeptForKeys));
     assert_eq!(restart(start.set("ETCD_ENABLE_V2", "false")), (false, V2Api::AsWanted));
 }
 

@@ -16,6 +16,8 @@ use serde_json::Value;
 
 /// Where the releases have run. Their cluster files name other files by this path.
 const FORMER_DIR: &str = "/srv/fixture";
+/// The commands that were run on the host, in the archive of a release that records them.
+const COMMAND_LOG: &str = "host/commands.json";
 
 /// An archive, unpacked into a test's directory.
 struct Fixture {
@@ -124,6 +126,10 @@ impl Fixture {
         let nodes: Value = serde_json::from_str(&nodes).unwrap();
         assert_eq!(nodes[0]["data"], "holds", "{nodes}");
         assert_eq!(nodes[0]["log"]["cluster"], founding.cluster.unwrap().to_string());
+
+        let commands = observer.home().read_commands().unwrap();
+        let has_apply = commands.0.iter().any(|past| past.command.starts_with("apply"));
+        assert_eq!(has_apply, self.has(COMMAND_LOG), "{commands:?}");
     }
 }
 
@@ -134,7 +140,7 @@ fn quorate(args: &[&str]) -> String {
 /// Opens all that is in the archive of a release, which has to have these optional parts.
 fn opens_whole(release: &str, parts: &[&str]) {
     let fixture = Fixture::unpack(release);
-    for part in ["password", "backups", "host", "care"] {
+    for part in ["password", "backups", "host", "care", COMMAND_LOG] {
         assert_eq!(fixture.has(part), parts.contains(&part), "{part}");
     }
 
@@ -199,4 +205,9 @@ fn the_data_of_0_3_opens_whole() {
 #[test]
 fn the_data_of_0_4_opens_whole() {
     opens_whole("42450b37", &["password", "backups", "host", "care"]);
+}
+
+#[test]
+fn the_data_of_0_5_opens_whole() {
+    opens_whole("7f667db8", &["password", "backups", "host", "care", COMMAND_LOG]);
 }

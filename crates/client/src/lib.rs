@@ -52,5 +52,6 @@ pub use keys::GetResult;
 pub use member_metrics::{Buckets, MemberMetrics};
 pub use own_watch::OpenStreams;
 pub use public_pages::SyncCounts;
+pub use release::observed_releases;
 pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status, observed_stores};

@@ -1,57 +1,45 @@
 //! Finds out which release of Quorate a member runs.
 //!
-//! | Release | Where it shows |
-//! |---|---|
-//! | From 0.5 on | In the metadata of the answer to a Status call |
-//! | 0.2 to 0.4 | In the metric `quorate_build_info` |
-//! | 0.1 | Nowhere. Its metrics are etcd's, without those of Go's runtime |
+//! The embedded engine names its release in the metadata of its answer to a Status call. Releases before 0.5
+//! do not, and so answer like one version of an upstream etcd. Only the platform can tell these two apart.
 
-use quorate_cluster::spec::EMBEDDED_VERSION;
-use quorate_cluster::{EngineRelease, Release};
+use std::collections::BTreeMap;
 
-use super::{Client, Status};
+use quorate_cluster::spec::Engine;
+use quorate_cluster::{EngineRelease, NodeName, ObservedReleases, Release};
 
-impl Client {
-    /// What the member at `endpoint` runs, which has just given this answer to a Status call.
-    /// `is_embedded` says that its platform knows it to run the embedded engine.
-    pub async fn engine_release(
-        &self,
-        endpoint: &str,
-        status: &Status,
-        is_embedded: bool,
-    ) -> EngineRelease {
-        if let Some(release) = status.release {
-            return EngineRelease::Quorate(release);
-        }
-        // All releases up to 0.4 name this version of etcd as theirs.
-        if status.version != EMBEDDED_VERSION {
-            return EngineRelease::Upstream;
-        }
+use super::Status;
 
-        match self.read_metrics_if_served(endpoint).await {
-            Ok(Some(page)) => release_in_metrics(&String::from_utf8_lossy(&page.body)),
-            // Only an upstream etcd has client ports that speak nothing but gRPC.
-            Ok(None) if !is_embedded => EngineRelease::Upstream,
-            Ok(None) | Err(_) => EngineRelease::Unknown,
-        }
+/// The version of etcd that all releases before 0.5 report as theirs.
+const VERSION_OF_UNNAMED_RELEASES: &str = "3.7.3";
+
+/// The releases of the members that have given these answers. `engine_of` says which engine a node runs,
+/// if the platform knows that.
+pub fn observed_releases(
+    statuses: &BTreeMap<NodeName, Status>,
+    engine_of: impl Fn(&NodeName) -> Option<Engine>,
+) -> ObservedReleases {
+    let mut releases = ObservedReleases::default();
+    for (node, status) in statuses {
+        let release = engine_release(status.release, &status.version, engine_of(node));
+        releases.members.insert(node.clone(), release);
     }
+    releases
 }
 
-fn release_in_metrics(page: &str) -> EngineRelease {
-    let find_line = |metric: &str| page.lines().find(|line| line.starts_with(metric));
-
-    if let Some(line) = find_line("quorate_build_info{") {
-        let number = line.split_once("version=\"").map(|(_, number)| number);
-        let release = number.and_then(Release::from_number);
-        return release.map_or(EngineRelease::Unknown, EngineRelease::Quorate);
+fn engine_release(named: Option<Release>, version: &str, engine: Option<Engine>) -> EngineRelease {
+    if let Some(release) = named {
+        return EngineRelease::Quorate(release);
     }
-    if find_line("go_goroutines ").is_some() {
+    if version != VERSION_OF_UNNAMED_RELEASES {
         return EngineRelease::Upstream;
     }
-    if find_line("etcd_server_version{").is_some() {
-        return EngineRelease::Quorate(Release::FIRST);
+
+    match engine {
+        Some(Engine::Embedded) => EngineRelease::Unnamed,
+        Some(Engine::Etcd) => EngineRelease::Upstream,
+        None => EngineRelease::Unknown,
     }
-    EngineRelease::Unknown
 }
 
 #[cfg(test)]
@@ -59,18 +47,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_read_from_the_metrics_and_never_guessed_from_another_page() {
-        let of_etcd = "etcd_server_version{server_version=\"3.7.3\"} 1\n";
-        let with = |line: &str| release_in_metrics(&format!("{of_etcd}{line}\n"));
-        let quorate = |minor| EngineRelease::Quorate(Release { major: 0, minor });
+    fn a_member_that_names_no_release_is_told_from_an_upstream_etcd_and_never_guessed() {
+        let named = Release::OLDEST_SUPPORTED;
+        for engine in [None, Some(Engine::Embedded), Some(Engine::Etcd)] {
+            assert_eq!(engine_release(Some(named), "3.7.3", engine), EngineRelease::Quorate(named));
+            assert_eq!(engine_release(None, "3.7.5", engine), EngineRelease::Upstream);
+        }
 
-        assert_eq!(with(r#"quorate_build_info{commit="d93a304",version="0.3.0"} 1"#), quorate(3));
-        assert_eq!(with(r#"quorate_build_info{commit="a",version="0.10.1"} 1"#), quorate(10));
-        assert_eq!(with(""), quorate(1));
-        assert_eq!(with("go_goroutines 104"), EngineRelease::Upstream);
-
-        assert_eq!(with(r#"quorate_build_info{version="next"} 1"#), EngineRelease::Unknown);
-        assert_eq!(release_in_metrics("503 Service Unavailable"), EngineRelease::Unknown);
+        assert_eq!(engine_release(None, "3.7.3", Some(Engine::Embedded)), EngineRelease::Unnamed);
+        assert_eq!(engine_release(None, "3.7.3", Some(Engine::Etcd)), EngineRelease::Upstream);
+        assert_eq!(engine_release(None, "3.7.3", None), EngineRelease::Unknown);
     }
 
     /// Whoever sets a new version has to raise the oldest supported release with it.

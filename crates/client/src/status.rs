@@ -29,7 +29,7 @@ pub struct Status {
     pub role: Role,
     /// The engine's version, such as `3.4.23`.
     pub version: String,
-    /// The release of Quorate, which the embedded engine names here from 0.5 on.
+    /// The release of Quorate, which the embedded engine names unless it is too old to run beside this one.
     pub release: Option<Release>,
     /// The size of the store's file, in bytes.
     pub db_size: u64,

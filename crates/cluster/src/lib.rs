@@ -34,7 +34,7 @@ pub mod yaml;
 pub use defaults::Defaults;
 pub use fault::{Fault, FixedBy};
 pub use node::{
-    AVOIDS_V2_VARIABLE, DataOwner, Disk, EtcdFindings, Exit, ExitKind, LogEnd, NodeLog, NodePhase,
+    AVOIDS_V2_VARIABLES, DataOwner, Disk, EtcdFindings, Exit, ExitKind, LogEnd, NodeLog, NodePhase,
     NodeReport, Symptom, V2Api, Vote, stored_exit_kind,
 };
 pub use observed::{
@@ -48,7 +48,7 @@ pub use quorate_types::{
     with_causes, with_root_cause,
 };
 pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, ReplaceRequest};
-pub use release::{EngineRelease, MemberRelease, ObservedReleases, Release};
+pub use release::{EngineRelease, ObservedReleases, Release};
 pub use setting::{
     ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,

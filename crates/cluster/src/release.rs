@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_types::{MemberId, NodeName};
+use quorate_types::NodeName;
 
 /// A release of Quorate. Its patch releases run beside the same others, and are not told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,12 +15,10 @@ pub struct Release {
 }
 
 impl Release {
-    /// The first release.
-    pub const FIRST: Release = Release { major: 0, minor: 1 };
     /// The release before this one. No older one may run in the same cluster, as in etcd and Kubernetes.
-    pub const OLDEST_SUPPORTED: Release = Release { major: 0, minor: 4 };
+    pub const OLDEST_SUPPORTED: Release = Release { major: 0, minor: 5 };
 
-    /// Reads a number such as `0.4.0`; `None` for any other text.
+    /// Reads a number such as `0.6.0`; `None` for any other text.
     pub fn from_number(number: &str) -> Option<Release> {
         let mut parts = number.split('.');
         let major = parts.next()?.parse().ok()?;
@@ -35,23 +33,16 @@ impl fmt::Display for Release {
     }
 }
 
-/// The release of a member that has answered a Status call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberRelease {
-    /// The member.
-    pub member: MemberId,
-    /// What it runs.
-    pub engine: EngineRelease,
-}
-
 /// Which engine a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EngineRelease {
     /// The embedded engine of this release.
     Quorate(Release),
+    /// The embedded engine of a release before 0.5, which does not name itself and is too old.
+    Unnamed,
     /// An upstream etcd, whose versions have rules of their own (safety 42).
     Upstream,
-    /// The page that would tell could not be read.
+    /// The member names no release, and its platform does not know which engine it runs.
     Unknown,
 }
 
@@ -59,7 +50,7 @@ pub enum EngineRelease {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObservedReleases {
     /// The member of each node.
-    pub members: BTreeMap<NodeName, MemberRelease>,
+    pub members: BTreeMap<NodeName, EngineRelease>,
     /// The agent of each node's host.
     pub agents: BTreeMap<NodeName, Release>,
 }

@@ -25,7 +25,7 @@ pub const BATCHED_WATCH_KEY: &str = "quorate-batched-watch";
 pub const MOVE_STATUS_KEY: &str = "quorate-move-bin";
 
 /// The key of the gRPC metadata with which a Status call asks for the number of Quorate's release, and
-/// gets it from 0.5 on.
+/// gets it.
 pub const RELEASE_KEY: &str = "quorate-release";
 
 /// Begins each error in a member's status that says that its own disk has stalled. Reconcilers of

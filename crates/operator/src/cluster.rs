@@ -10,16 +10,13 @@ use std::collections::BTreeMap;
 use quorate_cluster::rollout::Setup;
 use quorate_cluster::spec::{ClusterSpec, SpecError};
 use quorate_cluster::tls::{TlsStage, TlsStatus, with_scheme};
-use quorate_cluster::{MemberId, NodeName, Timestamp, Wanted, WantedNode, founding_member_id};
+use quorate_cluster::{MemberId, NodeName, Wanted, WantedNode, founding_member_id};
 use serde_json::json;
 
 use crate::names::{ObjectNames, TLS_DIR};
 use crate::resource::ClusterObject;
 use crate::resource::spec_in_force::SpecChoice;
 use crate::resource::status::{ClusterStatus, NodePlace};
-
-/// After this time a status that was pruned is written again, because the CRD may have been upgraded.
-const PRUNED_STATUS_RETRY_MS: u64 = 10 * 60 * 1000;
 
 /// The resource of one cluster, with all that decides which objects it should have.
 pub(crate) struct Cluster {
@@ -32,9 +29,6 @@ pub(crate) struct Cluster {
     pub(crate) object: ClusterObject,
     /// How that spec was chosen.
     pub(crate) spec_choice: SpecChoice,
-    /// When the status was last written, if the CRD of 0.4 has dropped its details. `object` then keeps
-    /// them, or every check would find a status to write.
-    pruned_at: Option<Timestamp>,
     /// Set while a change is rolled back.
     pub(crate) fallback: Option<Box<Fallback>>,
     /// Places that were chosen for new members and are not written into the status yet. They are
@@ -63,7 +57,6 @@ impl Cluster {
             dns_domain: cluster_domain.to_owned(),
             spec_choice: object.choose_spec(),
             object,
-            pruned_at: None,
             fallback: None,
             draft_places: BTreeMap::new(),
             tls_status: None,
@@ -72,9 +65,6 @@ impl Cluster {
 
     /// Sets the resource as the API server has returned it, and chooses the spec to follow.
     pub(crate) fn set_object(&mut self, mut object: ClusterObject) {
-        if self.pruned_at.is_some() && is_pruned_form(object.status.as_ref(), self.status()) {
-            object.status = self.object.status.take();
-        }
         object.metadata.managed_fields = None;
         self.spec_choice = object.choose_spec();
         self.object = object;
@@ -95,29 +85,6 @@ impl Cluster {
             status.set_recorded_spec(Some(json!(spec).to_string()));
         }
         status
-    }
-
-    /// Whether writing this status would change nothing.
-    pub(crate) fn has_status(&self, status: &ClusterStatus, now: Timestamp) -> bool {
-        self.object.status.as_ref() == Some(status)
-            && self.pruned_at.is_none_or(|at| now.since(at) < PRUNED_STATUS_RETRY_MS)
-    }
-
-    /// Sets the resource as the API server returned it after the status `sent` was written. Returns
-    /// whether the API server has begun to drop details of the status.
-    pub(crate) fn set_written_object(
-        &mut self,
-        object: ClusterObject,
-        sent: ClusterStatus,
-        now: Timestamp,
-    ) -> bool {
-        let is_pruned = is_pruned_form(object.status.as_ref(), &sent);
-        let has_begun = is_pruned && self.pruned_at.is_none();
-
-        self.pruned_at = is_pruned.then_some(now);
-        self.object.status = Some(sent);
-        self.set_object(object);
-        has_begun
     }
 
     /// Whether the status calls the cluster ready under the present spec.
@@ -234,60 +201,4 @@ pub(crate) struct Fallback {
     pub(crate) setup: Setup,
     pub(crate) spec: ClusterSpec,
     pub(crate) node_image: String,
-}
-
-/// Whether the stored status differs from the whole one, and only in details.
-fn is_pruned_form(stored: Option<&ClusterStatus>, whole: &ClusterStatus) -> bool {
-    stored
-        .is_some_and(|stored| stored != whole && without_details(stored) == without_details(whole))
-}
-
-/// A status without the fields that the CRD of 0.4 lacks. They only report. A field on
-/// which a step rests must not be added here, because it would count as recorded although it is not.
-fn without_details(status: &ClusterStatus) -> ClusterStatus {
-    ClusterStatus { restore: None, ..status.clone() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::paper::{NOW, Paper};
-
-    /// A cluster that has just written a status with a restore, that status, and the resource as the
-    /// CRD of 0.4 has stored it.
-    fn after_pruned_write() -> (Cluster, ClusterStatus, ClusterObject) {
-        let mut paper = Paper::new(3);
-        paper.report();
-        let mut cluster = paper.cluster;
-        let restore = json!({"source": "keys.db", "revision": 7, "firstRevision": 8, "bytes": 9});
-        let restore = serde_json::from_value(restore).unwrap();
-        let sent = ClusterStatus { restore: Some(restore), ..cluster.status().clone() };
-
-        let status = Some(without_details(&sent));
-        let stored = ClusterObject { status, ..cluster.object.clone() };
-        assert!(cluster.set_written_object(stored.clone(), sent.clone(), NOW));
-        (cluster, sent, stored)
-    }
-
-    #[test]
-    fn a_status_that_an_earlier_crd_prunes_stays_whole_and_is_seldom_written_again() {
-        let (mut cluster, sent, stored) = after_pruned_write();
-        cluster.set_object(stored.clone());
-        assert!(cluster.has_status(&sent, NOW));
-        let later = Timestamp(NOW.0 + PRUNED_STATUS_RETRY_MS);
-        assert!(!cluster.has_status(&sent, later));
-
-        let whole = ClusterObject { status: Some(sent.clone()), ..stored.clone() };
-        assert!(!cluster.set_written_object(whole, sent.clone(), later));
-        cluster.set_object(stored);
-        assert!(!cluster.has_status(&sent, later), "somebody else has removed the details");
-    }
-
-    #[test]
-    fn a_record_counts_only_as_it_is_stored() {
-        let (mut cluster, sent, stored) = after_pruned_write();
-        let hibernated = ClusterStatus { hibernated: true, ..sent };
-        cluster.set_written_object(stored.clone(), hibernated, NOW);
-        assert_eq!(cluster.object.status, stored.status);
-    }
 }

@@ -133,8 +133,6 @@ pub enum Obstacle {
     ReleaseTooOld {
         /// Their nodes.
         nodes: Vec<NodeName>,
-        /// The oldest of their releases.
-        oldest: Release,
     },
     /// A node needs a new member, and the spec permits that only if a person asks for it.
     RemediationDisabled {
@@ -295,9 +293,8 @@ impl Obstacle {
             Obstacle::RelayInUse => {
                 "the spec no longer has the standby's relay, but clients may still use it, so it keeps running".into()
             }
-            Obstacle::ReleaseTooOld { nodes, oldest } => format!(
-                "a release of Quorate before {} runs on {} (the oldest is {oldest}), so this one \
-                 changes and repairs nothing",
+            Obstacle::ReleaseTooOld { nodes } => format!(
+                "a release of Quorate before {} runs on {}, so this one changes and repairs nothing",
                 Release::OLDEST_SUPPORTED,
                 comma_separated(nodes)
             ),

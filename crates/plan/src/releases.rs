@@ -13,26 +13,36 @@ use crate::{Obstacle, Step};
 pub fn hold_for_old_releases(observed: &Observed) -> Option<Step> {
     let releases = &observed.rollout.releases;
 
-    let mut known: Vec<(&NodeName, Release)> = Vec::new();
+    let mut too_old: BTreeSet<NodeName> = BTreeSet::new();
     let mut unknown = None;
-    for (node, member) in &releases.members {
+    for (node, engine) in &releases.members {
         // A member in trouble may never tell, and must not hold up its own repair.
         let is_healthy = observed.nodes.get(node).is_some_and(|seen| seen.health.has_leader());
-        match member.engine {
-            EngineRelease::Quorate(release) => known.push((node, release)),
-            EngineRelease::Unknown if is_healthy => unknown = unknown.or(Some(node)),
-            EngineRelease::Unknown | EngineRelease::Upstream => {}
+        if *engine == EngineRelease::Unknown && is_healthy {
+            unknown = unknown.or(Some(node));
+        }
+
+        let is_too_old = match *engine {
+            EngineRelease::Quorate(release) => release < Release::OLDEST_SUPPORTED,
+            EngineRelease::Unnamed => true,
+            EngineRelease::Unknown | EngineRelease::Upstream => false,
+        };
+        if is_too_old {
+            too_old.insert(node.clone());
         }
     }
-    known.extend(releases.agents.iter().map(|(node, release)| (node, *release)));
+    for (node, release) in &releases.agents {
+        if *release < Release::OLDEST_SUPPORTED {
+            too_old.insert(node.clone());
+        }
+    }
 
-    known.retain(|(_, release)| *release < Release::OLDEST_SUPPORTED);
-    if let Some(oldest) = known.iter().map(|(_, release)| *release).min() {
-        let nodes: BTreeSet<NodeName> = known.into_iter().map(|(node, _)| node.clone()).collect();
-        let why = Obstacle::ReleaseTooOld { nodes: Vec::from_iter(nodes), oldest };
+    if !too_old.is_empty() {
+        let why = Obstacle::ReleaseTooOld { nodes: Vec::from_iter(too_old) };
         return Some(Step::Blocked { why });
     }
 
-    let why = "its page /metrics does not answer, so its release is unknown";
+    let why =
+        "its member names no release, and its engine cannot be read, so its release is unknown";
     unknown.map(|node| Step::wait_until_readable(node, why))
 }

@@ -15,7 +15,6 @@ use quorate_cluster::{
 };
 
 use crate::record_times::RecordTimes;
-use crate::releases::ReleaseHistory;
 use crate::rollout::{CanaryHistory, RolloutReadings};
 use crate::stalls::{StallHistory, UnconfirmedLeaders};
 use crate::upkeep::UpkeepHistory;
@@ -47,8 +46,6 @@ pub struct ObservationHistory {
     stalls: StallHistory,
     unconfirmed_leaders: UnconfirmedLeaders,
     pub(crate) canaries: CanaryHistory,
-    /// Which release each member runs.
-    pub releases: ReleaseHistory,
     /// The fragmentation of the stores, and the recent upkeep.
     pub upkeep: UpkeepHistory,
     /// The times in the record that lie in the future.
@@ -122,7 +119,6 @@ impl ObservationHistory {
         // A stalled member still reports the alarms and the sizes that it had before.
         stores.retain(|name, _| nodes.get(name).is_none_or(|it| !it.health.is_stalled()));
         let archived_revision = rollout.backup.as_ref().and_then(|it| it.restorable_revision);
-        self.releases.record(&rollout.releases, |name| nodes.contains_key(name));
         let rollout = self.canaries.observe(wanted, rollout, &mut nodes, &stores, now);
         for (name, volume) in &mut volumes {
             let (has_copy, answers) = (volume.is_defragmenting, statuses.contains_key(name));

@@ -19,7 +19,6 @@ pub mod metrics;
 pub mod metrics_page;
 mod proof;
 pub mod record_times;
-pub mod releases;
 pub mod rollout;
 mod run_lock;
 pub mod stalls;

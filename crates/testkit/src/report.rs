@@ -9,8 +9,6 @@ pub struct Report {
     pub cluster: String,
     pub verdict: String,
     pub sentence: String,
-    /// Releases before 0.3 have none.
-    #[serde(default)]
     pub problems: Vec<Problem>,
     #[serde(default)]
     pub endpoints: Vec<String>,

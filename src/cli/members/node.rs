@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::str::FromStr;
 
 use quorate_cluster::render::{NodeConfig, env_name};
-use quorate_cluster::{AVOIDS_V2_VARIABLE, Exit, ExitKind, FoundingId, MemberId};
+use quorate_cluster::{AVOIDS_V2_VARIABLES, Exit, ExitKind, FoundingId, MemberId};
 use quorate_engine::log::Entry;
 use quorate_home::{Layout, NodeHome};
 use quorate_io::clock::Clock;
@@ -308,7 +308,7 @@ fn read_setup(
         discovery,
         forces_new_cluster,
         imports_etcd: args.imports_etcd,
-        avoids_v2_api: std::env::var(AVOIDS_V2_VARIABLE).is_ok_and(|value| value == "true"),
+        avoids_v2_api: avoids_v2_api(),
         restore_file: args.restore_file.clone(),
         request: StartRequest {
             founding: args.founding_id,
@@ -322,6 +322,11 @@ fn read_setup(
         report_targets: ReportTargets { page, termination_log: args.termination_log.clone() },
     };
     Ok((node, warnings))
+}
+
+fn avoids_v2_api() -> bool {
+    let value = AVOIDS_V2_VARIABLES.into_iter().find_map(std::env::var_os);
+    value.is_some_and(|value| value == "true")
 }
 
 /// Whether the member ends its own alarm `NOSPACE`. This is no flag, because an etcd that takes the

@@ -139,7 +139,6 @@ impl Observer {
                 let of_metrics = metrics.and_then(|page| page.quota_bytes);
                 let store = &mut status.store;
                 store.quota_bytes = store.quota_bytes.or(of_metrics).or(declared_quota);
-                store.is_embedded |= is_embedded;
                 readings.statuses.insert(node.clone(), status);
             }
 

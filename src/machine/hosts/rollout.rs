@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_client::observed_releases;
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
+use quorate_cluster::spec::Engine;
 use quorate_cluster::{NodeName, Observed, ObservedReleases, Release, Wanted};
 use quorate_io::version;
 use quorate_reconcile::rollout::RolloutReadings;
@@ -11,6 +13,29 @@ use quorate_reconcile::rollout::RolloutReadings;
 use super::agent::HostAgent;
 use super::observe::observer::HostObserver;
 use super::observe::survey::Survey;
+
+/// The releases of the members and of the agents that have answered.
+fn read_releases(survey: &Survey) -> ObservedReleases {
+    // The two engines form no cluster together, so one agent of an upstream etcd also speaks for a silent host.
+    let is_upstream = survey.pages().any(|page| page.is_upstream);
+    let engine_of = |node: &NodeName| {
+        let page = survey.places.get(node).and_then(|place| survey.node_at(place).ok());
+        if page.is_some_and(|page| page.is_embedded) {
+            return Some(Engine::Embedded);
+        }
+        is_upstream.then_some(Engine::Etcd)
+    };
+
+    let mut releases = observed_releases(&survey.statuses, engine_of);
+    for (node, place) in &survey.places {
+        if let Ok(page) = survey.page_at(place)
+            && let Some(release) = Release::from_number(&page.version)
+        {
+            releases.agents.insert(node.clone(), release);
+        }
+    }
+    releases
+}
 
 impl HostObserver {
     /// The home of a host that last ran 0.1 has the progress without the record of changes, and no higher
@@ -24,29 +49,6 @@ impl HostObserver {
         }
     }
 
-    /// The releases of the members and of the agents that have answered.
-    pub(super) async fn read_releases(&self, survey: &Survey) -> ObservedReleases {
-        let mut urls = BTreeMap::new();
-        let mut agents = BTreeMap::new();
-        for (node, place) in &survey.places {
-            urls.insert(node.clone(), place.client_url.clone());
-            if let Ok(page) = survey.page_at(place)
-                && let Some(release) = Release::from_number(&page.version)
-            {
-                agents.insert(node.clone(), release);
-            }
-        }
-
-        let client = &self.surveyor.clients.for_list;
-        let is_embedded = |node: &NodeName| {
-            let page = survey.places.get(node).and_then(|place| survey.node_at(place).ok());
-            page.is_some_and(|page| page.is_embedded)
-        };
-        let history = &self.interpreter.history.releases;
-        let releases = history.read(client, &urls, &survey.statuses, is_embedded).await;
-        ObservedReleases { agents, ..releases }
-    }
-
     pub(super) fn read_rollout(&self, wanted: &Wanted, survey: &Survey) -> RolloutReadings {
         let program = |name: &NodeName| {
             Some((name.clone(), survey.node_at(survey.places.get(name)?).ok()?.program.clone()?))
@@ -56,6 +58,7 @@ impl HostObserver {
             record: self.progress().rollout,
             target: Setup::new(wanted, programs.values().map(|program| program.id.clone())),
             programs,
+            releases: read_releases(survey),
             backup: self.home.read_status().unwrap_or_default(),
             ..RolloutReadings::default()
         }

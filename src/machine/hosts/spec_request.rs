@@ -1,14 +1,10 @@
 //! The request with which `quorate apply` asks the agents for a spec (safety 33).
 
-use quorate_cluster::Release;
 use quorate_home::ProcessRef;
 
 use super::files::ApplyRequest;
 use super::spec::{HostSpec, NumberedSpec, Proposal};
 use super::{HostError, HostObservation, HostObserver};
-
-/// The first release whose lead agent grants a request for the spec that is in force already.
-const FIRST_TO_REAPPLY: Release = Release { major: 0, minor: 5 };
 
 /// A request that stays open for as long as its process runs.
 #[derive(Debug)]
@@ -79,14 +75,6 @@ impl HostObserver {
         let survey = &observation.survey;
         let mut pages = survey.voters().into_iter().filter_map(|voter| survey.page_of(voter));
         pages.any(|page| page.spec.as_ref().map(|spec| spec.number) < self.host.spec_number())
-    }
-}
-
-impl HostObservation {
-    /// Whether each agent that answers could grant a request for the spec in force.
-    pub(crate) fn can_reapply_spec(&self) -> bool {
-        let agents = &self.observed.rollout.releases.agents;
-        agents.values().all(|release| *release >= FIRST_TO_REAPPLY)
     }
 }
 

@@ -388,7 +388,10 @@ impl LocalNodes {
             .settings()
             .into_iter()
             .map(|(flag, value)| (render::env_name(&flag), value))
-            .chain([(quorate_cluster::AVOIDS_V2_VARIABLE.to_owned(), avoids_v2_api.to_string())])
+            .chain(
+                quorate_cluster::AVOIDS_V2_VARIABLES
+                    .map(|variable| (variable.to_owned(), avoids_v2_api.to_string())),
+            )
             .collect();
 
         let engine = self.engine_in_force();

@@ -14,8 +14,9 @@ use futures_util::future::join_all;
 use quorate_agent::home::read_config;
 use quorate_agent::run::LastStatus;
 use quorate_client::peer::PeerClient;
-use quorate_client::{Status, TimeLimit};
+use quorate_client::{Status, TimeLimit, observed_releases};
 use quorate_cluster::render::{self, NodeConfig};
+use quorate_cluster::spec::Engine;
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
     CallRefusal, DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, NodePhase,
@@ -90,6 +91,11 @@ impl LocalNode {
         self.running_state().is_some_and(|state| state.engine.as_ref() == Some(&state.wrapper))
     }
 
+    /// Whether the node runs an upstream etcd as a child process.
+    fn is_upstream(&self) -> bool {
+        self.running_state().is_some_and(|state| state.engine.is_some()) && !self.is_embedded()
+    }
+
     /// Whether the data directory was deleted under the running engine.
     pub(crate) fn is_data_gone(&self) -> bool {
         self.running_state().is_some_and(|state| state.data_gone)
@@ -119,6 +125,15 @@ impl LocalNode {
         let is_misdated = |exit: &Exit| observed.is_some() && exit.at.is_in_future(Clock.now());
         later_exit(written.filter(|exit| !is_misdated(exit)), observed)
     }
+}
+
+/// The engine of a node. The two engines form no cluster together, so one upstream etcd also speaks for a
+/// node whose files cannot be read.
+fn engine_of(name: &NodeName, nodes: &BTreeMap<NodeName, LocalNode>) -> Option<Engine> {
+    if nodes.get(name).is_some_and(LocalNode::is_embedded) {
+        return Some(Engine::Embedded);
+    }
+    nodes.values().any(LocalNode::is_upstream).then_some(Engine::Etcd)
 }
 
 impl LocalNodes {
@@ -171,10 +186,7 @@ impl LocalNodes {
             file.record.founding.as_ref(),
         )
         .await;
-        let is_embedded =
-            |name: &NodeName| local_nodes.get(name).is_some_and(LocalNode::is_embedded);
-        rollout.releases =
-            self.history.releases.read(&self.client, &endpoints, &statuses, is_embedded).await;
+        rollout.releases = observed_releases(&statuses, |name| engine_of(name, &local_nodes));
         self.client_urls = endpoints;
         if !endpoints_with_leader.is_empty() {
             self.endpoints = endpoints_with_leader;

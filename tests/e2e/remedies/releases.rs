@@ -1,5 +1,6 @@
 //! A cluster whose operator has skipped a release.
 
+use kube::ResourceExt;
 use serde_json::json;
 
 use super::desk::Desk;
@@ -24,8 +25,23 @@ async fn wait_until_member_runs(scenario: &Scenario, release: &str) {
     .await;
 }
 
+/// Asserts the defaults of a cluster that a release before 0.5 has bootstrapped.
+async fn assert_former_defaults(scenario: &Scenario) {
+    for pod in scenario.pods().await {
+        let mode = pod.annotations().get("quorate.dev/client-tls");
+        assert_eq!(mode.map(String::as_str), Some("Preferred"), "{}", pod.name_any());
+        assert!(json!(pod)["spec"]["containers"][0]["resources"]["requests"].is_null());
+    }
+
+    let (store, _) = until("the size of the store", PATIENCE, async || {
+        scenario.status().await.store.ok_or_else(|| "the status has none".to_owned())
+    })
+    .await;
+    assert_eq!(store.quota_mib, 2048);
+}
+
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the images of two former releases, which `make remedies` makes"]
+#[ignore = "needs the images of two former releases, which `make upgrade` makes"]
 async fn a_too_old_release_is_upgraded_through_the_next_one() {
     let too_old = variable("QUORATE_E2E_TOO_OLD").expect("QUORATE_E2E_TOO_OLD names an image");
     let former = variable("QUORATE_E2E_FORMER").expect("QUORATE_E2E_FORMER names an image");
@@ -42,6 +58,12 @@ async fn a_too_old_release_is_upgraded_through_the_next_one() {
             install(scenario, &scenario.bed.image).await;
             wait_until_member_runs(scenario, &scenario.bed.image).await;
         });
+        assert_former_defaults(scenario).await;
+
+        // The volumes alone keep them too.
+        scenario.delete().await;
+        create_cluster(scenario, json!({"replicas": 1})).await;
+        assert_former_defaults(scenario).await;
     })
     .await;
 }

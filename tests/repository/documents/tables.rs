@@ -48,7 +48,7 @@ fn the_page_of_metrics_lists_every_metric_of_a_reconciler_and_no_other() {
 #[test]
 fn the_page_of_the_environment_lists_every_variable_and_no_other() {
     const PAGE: &str = "docs/reference/environment.md";
-    let is_inside = |c: char| c.is_ascii_uppercase() || c == '_';
+    let is_inside = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
 
     let mut listed = BTreeSet::new();
     for cell in first_cells(PAGE, "| Variable | Read by |") {

@@ -1,7 +1,7 @@
 //! The last commands that have changed a cluster, with who ran them. A home has them in `commands.json`.
 //!
 //! Commands write that file themselves, so they are recorded while no reconciler runs. It is apart from
-//! `steps.json`, which routine steps fill, and which an agent of 0.4 would write back without them.
+//! `steps.json`, which routine steps fill.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::status_files::{FORMAT, StatusFile, StoredStatus};
 use super::{ClusterHome, ClusterHomeError, io_error};
 
-/// The HTTP path under which an agent serves the commands of its host. An agent of 0.4 does not know it.
+/// The HTTP path under which an agent serves the commands of its host.
 pub const COMMANDS_PATH: &str = "/commands/1";
 
 const MAX_COMMANDS: usize = 50;

@@ -22,8 +22,7 @@ pub struct UpState {
     /// Why `quorate up` does not follow the cluster file at present, for example because the file
     /// is invalid; `None` if it does (safety 21).
     pub spec_problem: Option<String>,
-    /// The digest of the cluster file's content when it was last accepted or refused. `None` without a file,
-    /// and under release 0.4.
+    /// The digest of the cluster file's content when it was last accepted or refused. `None` without a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_digest: Option<String>,
     /// The last exit of each node that could not write it into its own home.

@@ -32,8 +32,7 @@ pub struct JobState {
     pub timeline: Option<Timeline>,
     /// The last revision that can be restored; 0 before the first full.
     pub restorable_revision: i64,
-    /// The earliest time that can be restored from this timeline. A job of 0.4 does not report it.
-    #[serde(default)]
+    /// The earliest time that can be restored from this timeline.
     pub restorable_from: Option<Timestamp>,
     /// All writes that were acknowledged before this time can be restored.
     pub restorable_until: Option<Timestamp>,

@@ -6,10 +6,12 @@ use crate::auth::AuthStatus;
 use crate::spec::{BackupSpec, ClusterSpec};
 use crate::{Defaults, Wanted};
 
-/// Tells a node to leave etcd's v2 API off unless it has keys, if it is `true`. This is no setting, because
-/// a release that does not know a setting cannot read a configuration that has it. It keeps the name under
-/// which 0.4 knows it, so that the nodes of that release obey it too.
-pub const AVOIDS_V2_VARIABLE: &str = "QUORATE_HAS_AUTH";
+/// Each tells a node to leave etcd's v2 API off unless it has keys, if it is `true`. This is no setting, because
+/// a release that does not know a setting cannot read a configuration that has it.
+///
+/// A reconciler sets both, and a node obeys the first that is set. The second is the only one that 0.5 sets
+/// and reads, so 0.7 can delete it.
+pub const AVOIDS_V2_VARIABLES: [&str; 2] = ["QUORATE_AVOID_V2_API", "QUORATE_HAS_AUTH"];
 
 /// The v2 API knows no users, and its keys are in no backup. Authentication outlasts `spec.auth`, so
 /// `recorded_auth` counts too.
@@ -25,7 +27,7 @@ fn avoids_v2_api(
 }
 
 impl Wanted {
-    /// The value of [`AVOIDS_V2_VARIABLE`] for a node that starts now.
+    /// The value of [`AVOIDS_V2_VARIABLES`] for a node that starts now.
     pub fn avoids_v2_api(&self, recorded_auth: Option<&AuthStatus>) -> bool {
         avoids_v2_api(self.options.has_auth, self.options.has_backups, self.defaults, recorded_auth)
     }

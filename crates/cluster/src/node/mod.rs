@@ -10,7 +10,7 @@ pub mod stored_exit_kind;
 mod symptom;
 
 pub use disk::{DataOwner, Disk};
-pub use etcd_findings::{AVOIDS_V2_VARIABLE, EtcdFindings, V2Api, Vote};
+pub use etcd_findings::{AVOIDS_V2_VARIABLES, EtcdFindings, V2Api, Vote};
 pub use exit::{Exit, ExitKind};
 pub use log::{LogEnd, NodeLog};
 pub use report::{NodePhase, NodeReport};

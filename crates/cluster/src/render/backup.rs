@@ -2,6 +2,9 @@
 //!
 //! The store and the cluster are given as variables, so that every `quorate backup` command works
 //! in the same environment. No variable or argument has a secret; they only name files.
+//!
+//! A pod's image may be of the release before, which ignores a variable that it does not know, but
+//! refuses such a flag. So an option that a command can do without is a variable too.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +23,12 @@ pub const STORE_CA_DIR: &str = "/etc/quorate/store-ca";
 /// Where a pod has the Secret with the keys of age.
 pub const IDENTITY_DIR: &str = "/etc/quorate/identity";
 
-/// Has `backup export` and `snapshot extract` write a file that only the embedded engine restores. It is
-/// a variable, as 0.4 sets and reads it.
+/// Has `backup export` and `snapshot extract` write a file that only the embedded engine restores.
 pub const PACKED_VARIABLE: &str = "QUORATE_PACKED_SNAPSHOT";
 
-/// Has the name that a job records in its backups. It is no flag, because the image of 0.4 would refuse that.
+/// Has the name that a job records in its backups.
 pub const CLUSTER_NAME_VARIABLE: &str = "QUORATE_BACKUP_CLUSTER_NAME";
-/// Has the predecessor that a job records in its backups. It is no flag for the same reason.
+/// Has the predecessor that a job records in its backups.
 pub const PREDECESSOR_VARIABLE: &str = "QUORATE_BACKUP_PREDECESSOR";
 /// Names a file to which `backup export` writes what it has exported, as JSON.
 pub const RESTORE_STATUS_VARIABLE: &str = "QUORATE_RESTORE_STATUS_FILE";

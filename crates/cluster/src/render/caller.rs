@@ -38,7 +38,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Has the caller as JSON. It is a variable, as 0.4 sets and reads it.
+    /// Has the caller as JSON.
     pub const VARIABLE: &str = "QUORATE_BACKUP_CALLER";
 
     /// A caller of this subcommand.

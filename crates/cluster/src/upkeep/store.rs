@@ -15,7 +15,7 @@ pub struct ObservedStore {
     pub bytes_in_use: u64,
     /// The size with what a defragmentation would free.
     pub file_bytes: u64,
-    /// Whether the member has said that it runs the embedded engine, which it does from 0.5 on.
+    /// Whether the member has said that it runs the embedded engine, by naming its release.
     pub is_embedded: bool,
     /// The last Raft index that was applied to the store.
     pub applied_index: u64,

@@ -35,11 +35,9 @@ pub struct UnknownCaller {
     pub id: MemberId,
     /// The member that it expects at this address.
     pub to: MemberId,
-    /// Whether its cluster has another ID.
+    /// Whether its cluster has another ID. Such a caller is reported only if it expects this member, or
+    /// knows that the member which it expects has had data.
     pub is_of_other_cluster: bool,
-    /// Whether it is of another cluster, and says that the member which it expects has had data. Members
-    /// of 0.4 do not say.
-    pub has_seen_data: bool,
     /// Whether it wants to send entries, as only a leader does.
     pub is_leader: bool,
 }

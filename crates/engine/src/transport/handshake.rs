@@ -213,9 +213,9 @@ pub(super) fn write_has_seen_data(headers: &mut HeaderMap, has_seen_data: bool) 
     headers.insert(SEEN_DATA_HEADER, to_header_value(has_seen_data));
 }
 
-/// `None` for a member of 0.4, which does not say.
-pub(super) fn read_has_seen_data(headers: &HeaderMap) -> Option<bool> {
-    parse_header(headers, &SEEN_DATA_HEADER).ok()
+/// Reads what [`write_has_seen_data`] has added. A request without it proves nothing.
+pub(super) fn read_has_seen_data(headers: &HeaderMap) -> bool {
+    parse_header(headers, &SEEN_DATA_HEADER).unwrap_or(false)
 }
 
 /// The headers of a response that accepts (status 101) or refuses the handshake.

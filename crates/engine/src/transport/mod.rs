@@ -197,8 +197,8 @@ pub trait PeerService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Bytes, CallFailure>> + Send;
 
     /// Called before a member of another cluster is refused. `has_seen_data` is whether it knows that
-    /// the member which it expects here has had data, if it says so.
-    fn on_other_cluster(&self, _from: &Handshake, _has_seen_data: Option<bool>) {}
+    /// the member which it expects here has had data.
+    fn on_other_cluster(&self, _from: &Handshake, _has_seen_data: bool) {}
 
     /// Called when the other member has closed or reset a connection that it had opened.
     fn on_disconnected(&self, _from: &Handshake) {}

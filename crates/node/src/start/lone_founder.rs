@@ -143,18 +143,18 @@ impl<'a> LoneFounder<'a> {
         may_serve: &mut Option<oneshot::Sender<()>>,
     ) -> Result<(), StartRefusal> {
         let mut callers = node.unknown_callers();
-        let is_former_peer = |caller: &UnknownCaller, has_served: bool| {
-            let UnknownCaller { id, to, is_of_other_cluster, has_seen_data, .. } = *caller;
+        let is_former_peer = |caller: &UnknownCaller| {
+            let UnknownCaller { id, to, is_of_other_cluster, .. } = *caller;
             if !is_of_other_cluster {
                 return node.read(|state| state.member(id).is_none() && !state.is_removed(id));
             }
-            // A caller of 0.4 does not say what it has seen, so it counts only while no write is at stake.
-            to == self.member || self.verifies_peers && (has_seen_data || !has_served)
+            // The engine reports a caller that expects another member only if it has seen that member's data.
+            to == self.member || self.verifies_peers
         };
 
         if self.record.stage == Stage::Restored {
             let leads = |caller: &Option<UnknownCaller>| {
-                caller.is_some_and(|caller| caller.is_leader && is_former_peer(&caller, false))
+                caller.is_some_and(|caller| caller.is_leader && is_former_peer(&caller))
             };
             let called = timeout(RESTORED_LISTEN_TIME, callers.wait_for(leads)).await;
             return match called.ok().and_then(|caller| *caller.ok()?) {
@@ -168,8 +168,7 @@ impl<'a> LoneFounder<'a> {
             // Whether or not somebody has called, the check below decides.
             let _ = timeout(
                 LISTEN_TIME,
-                callers
-                    .wait_for(|caller| caller.is_some_and(|caller| is_former_peer(&caller, false))),
+                callers.wait_for(|caller| caller.is_some_and(|caller| is_former_peer(&caller))),
             )
             .await;
         }
@@ -182,7 +181,7 @@ impl<'a> LoneFounder<'a> {
             }
 
             let caller = *callers.borrow_and_update();
-            let former_peer = caller.filter(|caller| is_former_peer(caller, !is_listening));
+            let former_peer = caller.filter(is_former_peer);
             if let Some(UnknownCaller { id, to, .. }) = former_peer {
                 if let Err(error) = self.record(Stage::YieldedAs(id, to)) {
                     tracing::warn!(

@@ -115,8 +115,8 @@ pub(super) fn with_restore_caller(mut spec: Value) -> Value {
     spec
 }
 
-/// The job's pod with a read-only root and an `emptyDir`, for a policy that demands this, or an image
-/// of 0.4, which has no directory for scratch files. Its digest stays, so either pod is kept.
+/// The job's pod with a read-only root and an `emptyDir`, for a policy that demands or imposes a
+/// read-only root. Its digest stays, so either pod is kept.
 pub(crate) fn with_scratch_volume(pod: &Pod) -> Result<Pod, BuildError> {
     let Mounts { volumes, mounts } = Mounts::with_scratch();
     let mut pod = json!(pod);

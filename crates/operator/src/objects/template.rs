@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::spec::{Engine, StandbySpec, Storage};
 use quorate_cluster::tls::TlsMode;
-use quorate_cluster::{AVOIDS_V2_VARIABLE, Defaults, NodeName};
+use quorate_cluster::{AVOIDS_V2_VARIABLES, Defaults, NodeName};
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Value, json};
 
@@ -50,8 +50,8 @@ pub(crate) const COPY_CONTAINER: &str = "quorate";
 /// and every new image reaches the members. But a change of this template in a new release would
 /// also restart every member of every cluster, as soon as the operator is upgraded. If such a
 /// change can wait for the next restart of a member, it is undone here, so that the digest is
-/// computed from the value that the first release had, as 0.4 does too. The pods of 0.4 then count as
-/// up to date, and so do those of this release if the operator is set back.
+/// computed from the value that the first release had, as every release does. The pods of the release
+/// before then count as up to date, and so do those of this release if the operator is set back.
 fn with_first_release_values(mut spec: Value) -> Value {
     spec["containers"][0]["readinessProbe"]["httpGet"]["path"] = json!("/health");
     for init in spec["initContainers"].as_array_mut().into_iter().flatten() {
@@ -191,7 +191,9 @@ impl ObjectBuilder<'_> {
             let defaults = status.map_or(Defaults::Safe, ClusterStatus::defaults);
             let auth = status.and_then(|status| status.auth.as_ref());
             let value = self.object.spec.avoids_v2_api(defaults, auth).to_string();
-            push(&mut container["env"], json!({"name": AVOIDS_V2_VARIABLE, "value": value}));
+            for name in AVOIDS_V2_VARIABLES {
+                push(&mut container["env"], json!({"name": name, "value": value}));
+            }
         }
         spec
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use quorate_client::{ClientError, Status, TimeLimit};
+use quorate_client::{ClientError, Status, TimeLimit, observed_releases};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{CallRefusal, NodeName, Process, RefusalKind, quorum};
 use quorate_io::clock::Clock;
@@ -150,9 +150,7 @@ async fn ask_members(
     let Answers { statuses, refused, unreachable, out_of_sight } =
         sort_answers(cluster, memory, &pods, join_all(calls).await);
     let traffic = read_traffic(&client, &statuses, &client_urls, out_of_sight).await;
-    let is_embedded = cluster.object.spec.engine() == quorate_cluster::spec::Engine::Embedded;
-    let history = &memory.times.history.releases;
-    let releases = history.read(&reader.members, &client_urls, &statuses, |_| is_embedded).await;
+    let releases = observed_releases(&statuses, |_| Some(cluster.object.spec.engine()));
     let founding = cluster.status().founding.clone();
     let expected =
         founding.as_ref().map(|founding| founding.cluster.unwrap_or_else(|| founding.cluster_id()));

@@ -1,8 +1,7 @@
 //! Chooses the spec that a cluster follows (safety 21). Pure: nothing is read or written here.
 //!
 //! The choice depends only on the resource, whose status records the last valid spec, so a new
-//! operator makes the same one. The record is in `status.rollout`, because the CRD of 0.4
-//! keeps that field whole. The operator of 0.4 drops it, so it is never stale.
+//! operator makes the same one. The record is `status.rollout.spec`, which a status from before 0.5 lacks.
 
 use kube::ResourceExt;
 use quorate_cluster::spec::{

@@ -28,7 +28,11 @@ const FIXTURES: &[(&str, &str)] = &[
     fixture!("28e71fb"),
     fixture!("d93a304"),
     fixture!("42450b37"),
+    fixture!("7f667db8"),
 ];
+
+/// The releases before 0.5, whose clusters keep the former defaults.
+const WITH_FORMER_DEFAULTS: [&str; 5] = ["fe5edd1", "6491164", "28e71fb", "d93a304", "42450b37"];
 
 impl Story {
     fn without_pods(resource: Value, claims: Value) -> Story {
@@ -49,7 +53,8 @@ impl Story {
         let status = self.cluster.status();
         let founding = status.founding.as_ref().unwrap();
         assert_eq!(json!(founding.cluster), stored["clusterId"], "{release}");
-        assert_eq!(Defaults::of(founding.id), Defaults::Former, "{release}");
+        let has_former_defaults = Defaults::of(founding.id) == Defaults::Former;
+        assert_eq!(has_former_defaults, WITH_FORMER_DEFAULTS.contains(&release), "{release}");
         let stage = json!(status.tls.as_ref().map(|tls| &tls.stage));
         assert_eq!(stage["peer"], stored["tls"]["stage"]["peer"], "{release}");
         assert_eq!(stage["client"], stored["tls"]["stage"]["client"], "{release}");

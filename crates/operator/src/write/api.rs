@@ -8,7 +8,6 @@ use kube::api::{
     DeleteParams, EvictParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::{Api, ResourceExt};
-use quorate_io::clock::Clock;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 use serde_json::{Value, json};
@@ -320,11 +319,11 @@ impl Writer {
         status: ClusterStatus,
     ) -> Result<Option<Outcome>, PodsError> {
         let status = cluster.with_spec_record(status);
-        if cluster.has_status(&status, Clock.steady_now()) {
+        if cluster.object.status.as_ref() == Some(&status) {
             return Ok(None);
         }
 
-        let object = ClusterObject { status: Some(status.clone()), ..cluster.object.clone() };
+        let object = ClusterObject { status: Some(status), ..cluster.object.clone() };
         let api = self.api::<ClusterObject>();
         let written =
             api.replace_status(&cluster.names.cluster, &PostParams::default(), &object).await;
@@ -333,12 +332,7 @@ impl Writer {
 
         match written {
             Ok(object) => {
-                if cluster.set_written_object(object, status, Clock.steady_now()) {
-                    tracing::warn!(
-                        cluster = format!("{}/{}", self.namespace, cluster.names.cluster),
-                        "the CRD is of an earlier release, and drops parts of the status; upgrade it"
-                    );
-                }
+                cluster.set_object(object);
                 Ok(None)
             }
             Err(error) if has_status_code(&error, 409) || has_status_code(&error, 404) => {

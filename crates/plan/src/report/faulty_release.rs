@@ -44,8 +44,7 @@ fn is_upstream(Situation { observed, facts, .. }: Situation<'_>, node: &NodeName
         return facts.external.members.get(node).is_none_or(|member| !member.is_embedded);
     }
 
-    let release = observed.rollout.releases.members.get(node);
-    release.is_some_and(|release| release.engine == EngineRelease::Upstream)
+    observed.rollout.releases.members.get(node) == Some(&EngineRelease::Upstream)
 }
 
 fn upgrade(platform: &Platform, fixed_in: &str) -> Remedy {

@@ -20,7 +20,6 @@ use quorate_io::clock::Clock;
 use quorate_plan::authority::Authority;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::membership::record_cluster_id;
-use quorate_reconcile::rollout::RolloutReadings;
 
 use super::conclude::{Facts, Interpreter};
 use super::founding;
@@ -280,10 +279,9 @@ impl HostObserver {
             }
         };
         let wanted = wanted.unwrap_or(&self.spec.wanted);
-        let releases = self.read_releases(&survey).await;
         let facts =
             Facts { wanted, record: &self.record, survey: &survey, now: Clock.steady_now() };
-        let rollout = RolloutReadings { releases, ..self.read_rollout(wanted, &survey) };
+        let rollout = self.read_rollout(wanted, &survey);
         let mut observed = self.interpreter.conclude(facts, rollout);
 
         for page in survey.pages() {

@@ -211,7 +211,7 @@ pub(crate) struct NodePage {
     pub(crate) exit: Option<AgedExit>,
     /// Whether the data directory was deleted under the running engine.
     pub(crate) data_gone: bool,
-    /// Whether it runs the embedded engine. An agent of 0.4 does not tell.
+    /// Whether it runs the embedded engine.
     #[serde(default)]
     pub(crate) is_embedded: bool,
     /// What was found in the data of its upstream etcd.
@@ -281,9 +281,9 @@ pub(crate) struct StartSettings {
     pub(crate) peer_urls: Vec<String>,
     pub(crate) client_urls: Vec<String>,
     #[serde(default)]
-    pub(crate) listen_client_urls: Option<Vec<String>>,
+    pub(crate) listen_client_urls: Vec<String>,
     #[serde(default)]
-    pub(crate) listen_peer_urls: Option<Vec<String>>,
+    pub(crate) listen_peer_urls: Vec<String>,
     /// The settings of the engine, by their flag names. Certificates are named without their
     /// directory, because each host can have its home elsewhere.
     pub(crate) settings: BTreeMap<String, String>,
@@ -299,26 +299,24 @@ impl StartSettings {
         StartSettings {
             peer_urls: config.initial_advertise_peer_urls,
             client_urls: config.advertise_client_urls,
-            listen_client_urls: Some(config.listen_client_urls),
-            listen_peer_urls: Some(config.listen_peer_urls),
+            listen_client_urls: config.listen_client_urls,
+            listen_peer_urls: config.listen_peer_urls,
             settings: config.extra.into_iter().map(without_home).collect(),
         }
     }
 
     /// Whether a node that was started with these settings has to restart to get the `wanted` ones.
     pub(crate) fn differ_from(&self, wanted: &StartSettings) -> bool {
-        let differ = |has: &Option<Vec<String>>, wants| has.is_some() && has != wants;
         wanted.peer_urls.iter().any(|url| !self.peer_urls.contains(url))
             || self.client_urls != wanted.client_urls
-            || differ(&self.listen_client_urls, &wanted.listen_client_urls)
-            || differ(&self.listen_peer_urls, &wanted.listen_peer_urls)
+            || self.listen_client_urls != wanted.listen_client_urls
+            || self.listen_peer_urls != wanted.listen_peer_urls
             || self.settings != wanted.settings
     }
 
     /// As [`NodeConfig::reconciler_url`].
     pub(crate) fn reconciler_url(&self) -> Option<String> {
-        let offers_tls =
-            self.listen_client_urls.iter().flatten().any(|url| url.starts_with("https:"));
+        let offers_tls = self.listen_client_urls.iter().any(|url| url.starts_with("https:"));
         Some(with_scheme(self.client_urls.first()?, offers_tls))
     }
 }
@@ -391,7 +389,7 @@ mod tests {
             (new, json!({"checkedSpec": new}), true),
             (new, json!({"checkedSpec": old}), false),
             (old, json!({"checkedSpec": old}), false),
-            // This is the page of a host whose certificates cannot be renewed, also under 0.4.
+            // This is the page of a host whose certificates cannot be renewed.
             (new, json!({"checkedSpec": null}), true),
             (old, json!({"checkedSpec": null}), false),
             (new, json!(null), true),

@@ -7,8 +7,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 
 use crate::apply::Command;
@@ -236,14 +236,15 @@ pub(crate) fn decode_append_request(bytes: Bytes) -> Decoded<AppendEntriesReques
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-/// A follower's answer to log entries or a heartbeat. It names no entry, because the leader knows
-/// which it has sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A follower's answer to log entries or a heartbeat. It does not name the entries that it answers,
+/// because the leader knows which it has sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AppendResponse {
     /// The follower has the log up to the end of the message on disk.
     Success,
-    /// The follower lacks the entry that precedes the message.
-    Conflict,
+    /// The follower lacks the entry that precedes the message. The hint has samples of its log, from
+    /// which the leader sees where to go on. Without one, the leader bisects.
+    Conflict(Option<ConflictHint<RaftTypes>>),
     /// The follower has this later vote.
     HigherVote(Vote),
 }
@@ -252,8 +253,8 @@ impl From<AppendResult<RaftTypes>> for AppendResponse {
     fn from(result: AppendResult<RaftTypes>) -> AppendResponse {
         match result {
             Ok(_) => AppendResponse::Success,
-            // A leader of 0.4 could not read a hint. Without one, the leader bisects.
-            Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendResponse::Conflict,
+            // A leader of 0.5 cannot read a hint. One of 0.6 can, so 0.7 can pass it on here.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendResponse::Conflict(None),
             Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
         }
     }
@@ -263,10 +264,17 @@ pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
     let mut encoder = Encoder::default();
     match response {
         AppendResponse::Success => encoder.u8(0),
-        AppendResponse::Conflict => encoder.u8(2),
+        AppendResponse::Conflict(None) => encoder.u8(2),
         AppendResponse::HigherVote(vote) => {
             encoder.u8(3);
             encoder.vote(vote);
+        }
+        AppendResponse::Conflict(Some(hint)) => {
+            encoder.u8(4);
+            for sample in &hint.log_ids {
+                encoder.u64(*sample.leader_id);
+                encoder.u64(sample.index);
+            }
         }
     }
     encoder.0.freeze()
@@ -276,12 +284,30 @@ pub(crate) fn decode_append_response(bytes: Bytes) -> Decoded<AppendResponse> {
     let mut decoder = Decoder(bytes);
     let response = match decoder.u8()? {
         0 => AppendResponse::Success,
-        2 => AppendResponse::Conflict,
+        2 => AppendResponse::Conflict(None),
         3 => AppendResponse::HigherVote(decoder.vote()?),
-        it => return Err(Malformed(format!("an answer of kind {it}"))),
+        4 => AppendResponse::Conflict(Some(decode_conflict_hint(&mut decoder)?)),
+        kind => return Err(Malformed(format!("an answer of kind {kind}"))),
     };
     decoder.check_end()?;
     Ok(response)
+}
+
+/// Reads log IDs up to the end of the message. openraft relies on their order, and computes the
+/// index after the last one.
+fn decode_conflict_hint(decoder: &mut Decoder) -> Decoded<ConflictHint<RaftTypes>> {
+    let mut samples: Vec<LogId> = Vec::new();
+    while !decoder.0.is_empty() {
+        let sample = log_id(decoder.u64()?, decoder.u64()?);
+        let is_in_order = samples
+            .last()
+            .is_none_or(|last| last.index < sample.index && *last.leader_id <= *sample.leader_id);
+        if !is_in_order || sample.index == u64::MAX {
+            return Err(Malformed(format!("entry {} in a conflict's hint", sample.index)));
+        }
+        samples.push(sample);
+    }
+    Ok(ConflictHint::new(samples))
 }
 
 pub(crate) fn encode_vote_request(request: &VoteRequest<RaftTypes>) -> Bytes {
@@ -374,6 +400,47 @@ mod tests {
         for entry in request.entries {
             assert_eq!(from_log_entry(to_log_entry(&entry)).unwrap(), entry);
         }
+    }
+
+    fn conflict_with(samples: &[(u64, u64)]) -> AppendResponse {
+        let samples = samples.iter().map(|&(term, index)| log_id(term, index));
+        AppendResponse::Conflict(Some(ConflictHint::new(samples.collect())))
+    }
+
+    #[test]
+    fn a_conflict_is_read_with_and_without_a_hint() {
+        let without_hint = AppendResponse::Conflict(None);
+        for response in
+            [without_hint, conflict_with(&[]), conflict_with(&[(2, 8), (2, 9), (4, 20)])]
+        {
+            let read = decode_append_response(encode_append_response(&response));
+            assert_eq!(read, Ok(response));
+        }
+
+        // The next release sends these bytes to this one.
+        let sent = [&[4_u8][..], &2_u64.to_le_bytes()[..], &9_u64.to_le_bytes()[..]].concat();
+        assert_eq!(decode_append_response(sent.into()), Ok(conflict_with(&[(2, 9)])));
+    }
+
+    #[test]
+    fn a_hint_that_describes_no_log_is_refused() {
+        for samples in
+            [[(2, 9), (2, 9)], [(2, 9), (3, 8)], [(3, 8), (2, 9)], [(2, 9), (2, u64::MAX)]]
+        {
+            let encoded = encode_append_response(&conflict_with(&samples));
+            assert!(decode_append_response(encoded).is_err(), "{samples:?}");
+        }
+
+        let whole = encode_append_response(&conflict_with(&[(2, 9)]));
+        assert!(decode_append_response(whole.slice(..whole.len() - 1)).is_err());
+    }
+
+    #[test]
+    fn a_conflict_is_sent_without_its_hint_which_0_5_cannot_read() {
+        let hint = Some(ConflictHint::new(vec![log_id(2, 9)]));
+        let result: AppendResult<RaftTypes> =
+            Err(AppendError::Conflict { log_id: log_id(3, 12), hint });
+        assert_eq!(encode_append_response(&result.into()), Bytes::from_static(&[2]));
     }
 
     /// Logs, checkpoints and snapshots of all releases have this JSON, which openraft's types define.

@@ -175,13 +175,13 @@ impl PeerClient {
                 Ok(Ok(range.last))
             }
             AppendResponse::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
-            AppendResponse::Conflict => {
+            AppendResponse::Conflict(hint) => {
                 // A follower cannot refuse entries that start at the beginning of the log.
                 let impossible = || Malformed("a conflict before the first entry".to_owned());
                 let log_id = range.prev.ok_or_else(impossible).map_err(to_unreachable_error)?;
                 match acknowledgements.find_contradicted(self.target, &acknowledgement(log_id)) {
                     Some(lost) => Err(self.report_lost_entries(lost)),
-                    None => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                    None => Ok(Err(AppendError::Conflict { log_id, hint })),
                 }
             }
         }

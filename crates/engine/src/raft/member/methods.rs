@@ -42,8 +42,6 @@ pub(crate) const LAST_VOTED_TERM: u8 = 15;
 pub(crate) const LATEST_FORMAT: u8 = 16;
 /// Announces the size of a snapshot before it begins.
 pub(crate) const SNAPSHOT_SIZE: u8 = 17;
-/// The answer to [`SNAPSHOT_SIZE`]. A leader of 0.4 sends [`SNAPSHOT_STORED_CHUNK`] only if it gets this.
-pub(crate) const TAKES_STORED_CHUNKS: &[u8] = &[1];
 /// Sends some of the snapshot's records as they are stored, on the transport's ordered lane.
 pub(crate) const SNAPSHOT_STORED_CHUNK: u8 = 18;
 

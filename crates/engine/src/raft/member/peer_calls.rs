@@ -156,12 +156,11 @@ impl NodeInner {
 
 impl NodeInner {
     /// A leader stays the last caller, because it calls on the other lanes too.
-    fn note_unknown_caller(&self, who: &Handshake, has_seen_data: bool) {
+    fn note_unknown_caller(&self, who: &Handshake) {
         let caller = UnknownCaller {
             id: who.from.member,
             to: who.to,
             is_of_other_cluster: who.from.cluster != self.shared.ids.cluster,
-            has_seen_data,
             is_leader: who.lane == Lane::Append,
         };
         self.unknown_caller.send_modify(|last| {
@@ -176,12 +175,12 @@ impl PeerService for NodeInner {
         Identity { cluster: ids.cluster, member: ids.member, incarnation: ids.incarnation }
     }
 
-    fn on_other_cluster(&self, who: &Handshake, has_seen_data: Option<bool>) {
+    fn on_other_cluster(&self, who: &Handshake, has_seen_data: bool) {
         // Its cluster has only added this address, which says nothing of this member's data.
-        if has_seen_data == Some(false) && who.to != self.own_id() {
+        if !has_seen_data && who.to != self.own_id() {
             return;
         }
-        self.note_unknown_caller(who, has_seen_data == Some(true));
+        self.note_unknown_caller(who);
     }
 
     fn authorize(&self, who: &Handshake) -> Result<(), Refusal> {
@@ -204,7 +203,7 @@ impl PeerService for NodeInner {
         // incarnation is not recorded yet.
         let expected = expected.unwrap_or_else(|| {
             if self.member_info(id).is_none() {
-                self.note_unknown_caller(who, false);
+                self.note_unknown_caller(who);
                 return incarnation;
             }
             *self.unpublished_incarnations.lock().entry(id).or_insert(incarnation)
@@ -242,7 +241,7 @@ impl PeerService for NodeInner {
             methods::TRANSFER_LEADER => self.answer_transfer(from, body).await,
             methods::SNAPSHOT_SIZE => {
                 self.check_received(self.snapshot_receiver.receive_size(body).await).await?;
-                Ok(Bytes::from_static(methods::TAKES_STORED_CHUNKS))
+                Ok(Bytes::new())
             }
             methods::SNAPSHOT_BEGIN => {
                 self.check_received(self.snapshot_receiver.receive_begin(body).await).await

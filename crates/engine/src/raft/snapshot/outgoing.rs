@@ -221,9 +221,7 @@ struct EncodedFinish {
     hash: u32,
     #[prost(int64, tag = "5")]
     revision: i64,
-    /// Always true. Without it, a follower of 0.4 would hash the plain values.
-    #[prost(bool, tag = "6")]
-    is_hash_of_stored: bool,
+    // 0.5 sends a flag with the tag 6, which is ignored.
 }
 
 impl SnapshotFinish {
@@ -238,7 +236,6 @@ impl SnapshotFinish {
             state_metadata: self.state_metadata.clone(),
             hash: self.hash,
             revision: self.revision,
-            is_hash_of_stored: true,
         }
         .encode_to_vec();
         let sum = crc32c::crc32c(&whole);
@@ -294,7 +291,7 @@ impl FinishAssembler {
             return Err(Malformed("the end of a snapshot has a wrong checksum".to_owned()));
         }
         let malformed = |it: &dyn std::fmt::Display| Malformed(it.to_string());
-        let EncodedFinish { vote, meta, state_metadata, hash, revision, .. } =
+        let EncodedFinish { vote, meta, state_metadata, hash, revision } =
             EncodedFinish::decode(whole).map_err(|it| malformed(&it))?;
         let finish = SnapshotFinish {
             vote: crate::raft::adapter::codec::decode_vote(vote)?,

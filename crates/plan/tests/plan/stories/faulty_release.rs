@@ -1,6 +1,6 @@
 //! The warning of a release of etcd that can lose data, for members that Quorate runs.
 
-use quorate_cluster::{EngineRelease, MemberId, MemberRelease, ObservedStore, Release};
+use quorate_cluster::{EngineRelease, ObservedStore, Release};
 use quorate_plan::Step;
 use quorate_plan::report::{
     ClusterHealth, External, Facts, Home, Platform, Problem, ProblemKind, Report, Resource,
@@ -14,9 +14,7 @@ fn warning(platform: Platform, engine: EngineRelease, versions: &[&str]) -> Opti
     for (id, version) in (1..).zip(versions) {
         let store = ObservedStore { version: (*version).to_owned(), ..ObservedStore::default() };
         paper.seen.stores.insert(name(id), store);
-
-        let release = MemberRelease { member: MemberId(id), engine };
-        paper.seen.rollout.releases.members.insert(name(id), release);
+        paper.seen.rollout.releases.members.insert(name(id), engine);
     }
 
     let facts = Facts { platform, ..Facts::default() };

@@ -1,6 +1,6 @@
 //! Which releases of Quorate this one runs beside.
 
-use quorate_cluster::{EngineRelease, MemberId, MemberRelease, Release};
+use quorate_cluster::{EngineRelease, Release};
 use quorate_plan::hosts::AgentSituation;
 use quorate_plan::report::{Facts, Home, Platform, ProblemKind, Report, Resource};
 use quorate_plan::{Step, hold_for_old_releases, next_step};
@@ -14,9 +14,8 @@ fn quorate(minor: u32) -> EngineRelease {
 /// A cluster whose members are all to restart with a new program. That of the second node runs `engine`.
 fn upgrading_beside(engine: EngineRelease) -> Paper {
     let mut paper = Paper::well(3);
-    for (number, engine) in [(1, quorate(4)), (2, engine), (3, quorate(5))] {
-        let release = MemberRelease { member: MemberId(number), engine };
-        paper.seen.rollout.releases.members.insert(name(number), release);
+    for (number, engine) in [(1, quorate(5)), (2, engine), (3, quorate(6))] {
+        paper.seen.rollout.releases.members.insert(name(number), engine);
         paper.node(number).outdated = true;
     }
     paper
@@ -28,7 +27,7 @@ fn step(paper: &Paper) -> Step {
 
 #[test]
 fn members_of_the_release_before_and_upstream_ones_are_upgraded() {
-    for engine in [quorate(4), quorate(5), quorate(6), EngineRelease::Upstream] {
+    for engine in [quorate(5), quorate(6), quorate(7), EngineRelease::Upstream] {
         let step = step(&upgrading_beside(engine));
         assert!(matches!(step, Step::Stop { .. }), "{engine:?}: {step}");
     }
@@ -36,7 +35,9 @@ fn members_of_the_release_before_and_upstream_ones_are_upgraded() {
 
 #[test]
 fn an_older_member_blocks_the_upgrade_and_also_the_start_of_a_stopped_one() {
-    let mut paper = upgrading_beside(quorate(3));
+    assert_eq!(upgrading_beside(quorate(4)).blocked(), "ReleaseTooOld");
+
+    let mut paper = upgrading_beside(EngineRelease::Unnamed);
     assert_eq!(paper.blocked(), "ReleaseTooOld");
 
     paper.stops(3);
@@ -54,10 +55,10 @@ fn an_older_agent_blocks_whatever_the_agents_would_do() {
     let mut paper = upgrading_beside(EngineRelease::Upstream);
     let situation = AgentSituation { takeover: Some(Step::Done), ..AgentSituation::default() };
 
-    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 4 });
+    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 5 });
     assert_eq!(situation.clone().next_step(&paper.wanted, &paper.seen), Step::Done);
 
-    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 3 });
+    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 4 });
     assert_eq!(paper.blocked(), "ReleaseTooOld");
     assert_eq!(situation.next_step(&paper.wanted, &paper.seen), step(&paper));
 }
@@ -74,14 +75,14 @@ fn an_unknown_release_is_waited_for_unless_its_member_is_in_trouble() {
 
 #[test]
 fn all_old_members_and_agents_are_one_problem_with_the_way_out_of_its_platform() {
-    let mut paper = upgrading_beside(quorate(3));
-    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 3 });
+    let mut paper = upgrading_beside(EngineRelease::Unnamed);
+    paper.seen.rollout.releases.agents.insert(name(2), Release { major: 0, minor: 4 });
     paper.seen.rollout.releases.agents.insert(name(3), Release { major: 0, minor: 2 });
 
     for (platform, way_out) in [
         (Platform::Machine(Home::default()), "quorate down"),
-        (Platform::Hosts(Home::default()), "install Quorate 0.4 on every host"),
-        (Platform::Kubernetes(Resource::default()), "install the operator of Quorate 0.4"),
+        (Platform::Hosts(Home::default()), "install Quorate 0.5 on every host"),
+        (Platform::Kubernetes(Resource::default()), "install the operator of Quorate 0.5"),
     ] {
         let facts = Facts { platform, ..Facts::default() };
         let report = Report::new(&paper.wanted, &paper.seen, step(&paper), &facts);
@@ -89,7 +90,7 @@ fn all_old_members_and_agents_are_one_problem_with_the_way_out_of_its_platform()
         let kinds: Vec<_> = report.problems.iter().map(|problem| problem.kind).collect();
         assert_eq!(kinds, [ProblemKind::ReleaseTooOld]);
         let text = report.problem_views()[0].to_string();
-        assert!(text.contains("on n2, n3") && text.contains("the oldest is 0.2"), "{text}");
+        assert!(text.contains("before 0.5 runs on n2, n3"), "{text}");
         assert!(text.contains(way_out), "{text}");
     }
 }
