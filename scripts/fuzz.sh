@@ -3,7 +3,7 @@
 # error: sh scripts/fuzz.sh SECONDS [TARGET...]. Without a target it runs all that are in fuzz/.
 #
 # A run begins with the inputs in fuzz/corpus/TARGET, where earlier runs stored theirs and which git
-# ignores, and in fuzz/seeds/TARGET, which is tracked. CONTRIBUTING.md says what to do with an error
+# ignores, and in fuzz/seeds/TARGET, which is tracked. fuzz/README.md says what to do with an error
 # that was found.
 set -eu
 cd "$(dirname "$0")/.."

@@ -1,5 +1,5 @@
 //! Writes the seeds of the fuzz targets to `fuzz/seeds/`, with the program's own code. It has to
-//! run in `fuzz/` after a format has changed; CONTRIBUTING.md says how.
+//! run in `fuzz/` after a format has changed; README.md says how.
 
 use std::fs;
 use std::path::Path;

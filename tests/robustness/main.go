@@ -2,7 +2,7 @@
 //
 //	robustness [FLAGS] SERVER...
 //
-// Run it with `make robustness`; CONTRIBUTING.md says what it checks. The exit code is 0 if all rounds are
+// Run it with `make robustness`; README.md says what it checks. The exit code is 0 if all rounds are
 // valid, 1 if one is invalid, and otherwise 2. A round that is not valid keeps its files in TMPDIR.
 package main
 

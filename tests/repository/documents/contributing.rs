@@ -54,9 +54,10 @@ fn every_make_target_that_a_document_names_exists() {
         .split(' ')
         .collect();
     assert_eq!(targets, phony, "each target is phony");
-    let manual = read("CONTRIBUTING.md");
+    let guides = read("CONTRIBUTING.md") + &read("tests/README.md");
     for target in &targets {
-        assert!(manual.contains(&format!("`make {target}`")), "CONTRIBUTING.md lacks {target}");
+        let is_listed = guides.contains(&format!("`make {target}`"));
+        assert!(is_listed, "neither CONTRIBUTING.md nor tests/README.md has `make {target}`");
     }
 
     let documents =

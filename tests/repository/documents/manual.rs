@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use quorate_testkit::manual::scripts_in;
+
 use super::{markdown, markdown_files, read};
 
 /// A person can read this much in an afternoon. The reference and the design notes do not count.
@@ -39,6 +41,14 @@ fn the_manual_and_the_readme_stay_short() {
         readme <= MAX_README_WORDS,
         "README.md has {readme} words, and may have {MAX_README_WORDS}"
     );
+}
+
+/// `tests/e2e/helm.rs` runs those of the guide.
+#[test]
+fn the_readme_has_the_commands_of_the_quick_start_on_kubernetes() {
+    let [_, install, delete] = scripts_in("docs/kubernetes.md", "Quick start");
+
+    assert_eq!(scripts_in("README.md", "On Kubernetes"), [install, delete]);
 }
 
 #[test]
