@@ -157,7 +157,7 @@ mod tests {
     const TURN_MS: u64 = 2_000;
 
     /// Three hosts, whose agents take turns on a clock of their own.
-    #[derive(Default)]
+    #[derive(Clone, Default)]
     struct Hosts {
         agents: BTreeMap<&'static str, Election>,
         pages: BTreeMap<String, CarePage>,
@@ -236,10 +236,11 @@ mod tests {
         };
 
         for before in 0..64 {
+            let mut settled = Hosts { blocked: blocked_by(before), ..Hosts::with_agents(&HOSTS) };
+            settled.run(16);
+
             for after in 0..64 {
-                let mut hosts = Hosts { blocked: blocked_by(before), ..Hosts::with_agents(&HOSTS) };
-                hosts.run(16);
-                hosts.blocked = blocked_by(after);
+                let mut hosts = Hosts { blocked: blocked_by(after), ..settled.clone() };
                 let holder = hosts.run(22);
                 assert!(after != 0 || holder.unwrap() == "a");
             }

@@ -22,7 +22,7 @@ struct Etcd(Member);
 impl Etcd {
     fn start() -> Etcd {
         let mut member =
-            Member::new(Engine::Etcd, "default").with_flags(&["--unsafe-no-fsync=true"]);
+            Member::tuned(Engine::Etcd, "default").with_flags(&["--unsafe-no-fsync=true"]);
         member.patience = SOON;
         member.start(&[]).serves();
         Etcd(member)
@@ -209,8 +209,12 @@ fn errors_are_counted_by_their_text_and_the_load_goes_on_when_the_member_is_back
     let etcd = Etcd::start();
     // Long enough for a start that a busy machine makes long.
     let first = etcd.revision();
-    let child = etcd.begin(&["put", "--clients", "5", "--duration", "15s", "--timeout", "2s"]);
+    let load = ["put", "--clients", "5", "--rate", "100", "--duration", "15s", "--timeout", "2s"];
+    let child = etcd.begin(&load);
     etcd.takes(20, first);
+    // While it is frozen, calls pile up whose connection then breaks.
+    etcd.0.signal(Signal::STOP);
+    std::thread::sleep(Duration::from_secs(1));
     etcd.0.kill();
     etcd.0.start(&[]).serves();
     let before = etcd.revision();

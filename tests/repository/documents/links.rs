@@ -1,7 +1,9 @@
 //! Checks every relative link of the documents, and every page that other files name.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_plan::report::ProblemKind;
 
@@ -10,6 +12,11 @@ use super::{ROOT, is_markdown, markdown, markdown_files, text_files};
 /// In these folders, every name of a Markdown file is taken for a page. Elsewhere it may be one that a
 /// script writes, so only paths with `docs/` are.
 const SOURCE_FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
+
+thread_local! {
+    /// The anchors of each page that was read, because hundreds of links lead to a few pages.
+    static ANCHORS: RefCell<BTreeMap<PathBuf, BTreeSet<String>>> = RefCell::default();
+}
 
 #[test]
 fn every_link_and_image_of_a_document_finds_its_file_and_heading() {
@@ -111,8 +118,12 @@ fn follow(target: &str) -> Result<(), &'static str> {
         return Ok(());
     }
 
-    let page = fs::read_to_string(path).unwrap_or_default();
-    if markdown::anchors(&page).contains(anchor) { Ok(()) } else { Err("no such heading") }
+    ANCHORS.with_borrow_mut(|pages| {
+        let read =
+            |path: &PathBuf| markdown::anchors(&fs::read_to_string(path).unwrap_or_default());
+        let anchors = pages.entry(path).or_insert_with_key(read);
+        if anchors.contains(anchor) { Ok(()) } else { Err("no such heading") }
+    })
 }
 
 /// The Markdown files that a line names, with their anchors. Of a path through `docs/`, only the part from

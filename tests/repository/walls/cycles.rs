@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::Path;
 
-use super::source::{self, Named};
+use super::source::{self, Named, Token};
 use super::test_code::without_tests;
 use super::{is_in, module, rust_files};
 
@@ -47,6 +47,8 @@ struct Crate<'a> {
     folder: &'a str,
     /// The text of each file, by its path in the folder.
     files: BTreeMap<String, String>,
+    /// The paths that each of these files names.
+    paths: BTreeMap<String, Vec<Named>>,
     /// The top-level modules.
     modules: BTreeSet<String>,
     /// The module behind each name that `lib.rs` imports; `None` for a name from another crate.
@@ -71,11 +73,17 @@ impl<'a> Crate<'a> {
         });
 
         let modules = files.keys().map(|file| top_module(file).to_owned()).collect();
-        let mut library = Crate { name, folder, files, modules, imports: BTreeMap::new() };
-        for named in library.paths_in("lib.rs") {
-            if let Some(name) = named.imported_as {
+        let paths_of = |(file, text): (&String, &String)| {
+            let home = [vec![name], module(file)].concat();
+            (file.clone(), source::paths(&source::tokens(text), &home))
+        };
+        let paths = files.iter().map(paths_of).collect();
+
+        let mut library = Crate { name, folder, files, paths, modules, imports: BTreeMap::new() };
+        for named in &library.paths["lib.rs"] {
+            if let Some(name) = &named.imported_as {
                 let origin = library.module_named_in_lib(&named.path).map(str::to_owned);
-                library.imports.insert(name, origin);
+                library.imports.insert(name.clone(), origin);
             }
         }
         library
@@ -101,8 +109,8 @@ impl<'a> Crate<'a> {
     /// After a glob into or out of `lib.rs`, the text does not tell which module a name comes from.
     fn hiding_globs(&self) -> Vec<String> {
         let mut faults = Vec::new();
-        for file in self.files.keys() {
-            for named in self.paths_in(file) {
+        for (file, paths) in &self.paths {
+            for named in paths {
                 let hides = match &named.path {
                     _ if named.imported_as.as_deref() != Some("*") => false,
                     path if file == "lib.rs" => self.module_named_in_lib(path).is_some(),
@@ -121,9 +129,9 @@ impl<'a> Crate<'a> {
     fn graph(&self) -> Graph<'_> {
         let mut graph = Graph::default();
         for file in self.files.keys().filter(|file| *file != "lib.rs") {
-            for Named { line, path, .. } in self.paths_in(file) {
-                if let Some(used) = self.module_named_by(&path) {
-                    graph.add(top_module(file), used, self.place(file, line));
+            for Named { line, path, .. } in &self.paths[file] {
+                if let Some(used) = self.module_named_by(path) {
+                    graph.add(top_module(file), used, self.place(file, *line));
                 }
             }
         }
@@ -133,13 +141,13 @@ impl<'a> Crate<'a> {
 
     /// An import alone does not make `lib.rs` use a module, or a re-export would. Its code has to name it.
     fn add_uses_of_lib<'g>(&'g self, graph: &mut Graph<'g>) {
-        let words = source::words(&self.files["lib.rs"]);
-        let word_at = |index: usize| words.get(index).map_or("", |(_, word)| word.as_str());
+        let words = source::tokens(&self.files["lib.rs"]);
+        let word_at = |index: usize| words.get(index).map_or("", |token| token.text);
 
         let mut depth = 0;
         let mut is_declaration = false;
-        for (index, (line, word)) in words.iter().enumerate() {
-            match word.as_str() {
+        for (index, Token { line, text }) in words.iter().enumerate() {
+            match *text {
                 "use" if depth == 0 => is_declaration = true,
                 "mod" if word_at(index + 2) == ";" => is_declaration = true,
                 ";" => is_declaration = false,
@@ -179,11 +187,6 @@ impl<'a> Crate<'a> {
             source::Path::Other(path) => self.modules.get(&path[0]).map(String::as_str),
             source::Path::Ours(_) => self.module_named_by(path),
         }
-    }
-
-    fn paths_in(&self, file: &str) -> Vec<Named> {
-        let home = [vec![self.name], module(file)].concat();
-        source::paths(&self.files[file], &home)
     }
 
     fn place(&self, file: &str, line: usize) -> String {

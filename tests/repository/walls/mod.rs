@@ -14,7 +14,7 @@ mod test_code;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use source::{Named, Path as P};
+use source::{Named, Path as P, Token};
 
 /// Modules, and those that they may not import.
 const APART: &[(&str, &[&str])] = &[
@@ -360,13 +360,14 @@ fn the_checker_finds_every_seeded_fault_and_no_other() {
 /// The faults of one file, each as `FILE:LINE: what`.
 fn check(file: &str, text: &str) -> Vec<String> {
     let home = module(file);
-    let words = source::words(text);
-    let is_one_of = |modules: &[&str]| modules.iter().any(|it| is_in(&home.join("/"), it, "/"));
+    let here = home.join("/");
+    let tokens = source::tokens(text);
+    let is_one_of = |modules: &[&str]| modules.iter().any(|module| is_in(&here, module, "/"));
     let takes_objects = is_one_of(PURE_ON_OBJECTS);
     let is_pure = takes_objects || is_one_of(PURE);
     let mut faults = Vec::new();
 
-    for Named { line, path, .. } in source::paths(text, &home) {
+    for Named { line, path, .. } in source::paths(&tokens, &home) {
         match path {
             P::Ours(path) => {
                 faults.extend(inside(&home, &path).map(|fault| (line, fault)));
@@ -385,9 +386,7 @@ fn check(file: &str, text: &str) -> Vec<String> {
                     }
                 }
                 for (name, places) in CRATES {
-                    if is_in(&path, name, "::")
-                        && !places.iter().any(|p| is_in(&home.join("/"), p, "/"))
-                    {
+                    if is_in(&path, name, "::") && !is_one_of(places) {
                         faults.push((line, format!("`{name}` may not be named here")));
                     }
                 }
@@ -400,28 +399,30 @@ fn check(file: &str, text: &str) -> Vec<String> {
             }
         }
     }
-    for (n, (line, word)) in words.iter().enumerate() {
-        let at = |back: usize| n.checked_sub(back).map_or("", |i| words[i].1.as_str());
-        let next = |ahead: usize| words.get(n + ahead).map_or("", |(_, w)| w.as_str());
-        let called = |name: &str| word == name && next(1) == "!";
+
+    let not_called: Vec<_> = NOT_CALLED.iter().filter(|(module, _)| is_one_of(&[module])).collect();
+    let word_at = |index: usize| tokens.get(index).map_or("", |token| token.text);
+    for (index, &Token { line, text: word }) in tokens.iter().enumerate() {
+        let at = |back: usize| index.checked_sub(back).map_or("", word_at);
+        let next = |ahead: usize| word_at(index + ahead);
         let reads_time =
             (word == "now" && matches!(at(3), "Instant" | "SystemTime") && at(1) == ":")
                 || (word == "elapsed" && at(1) == "." && next(1) == "(" && next(2) == ")");
         if reads_time && file != CLOCK {
-            faults.push((*line, "reads the time: take it from clock.rs".to_owned()));
+            faults.push((line, "reads the time: take it from clock.rs".to_owned()));
         }
-        for (module, functions) in NOT_CALLED {
-            if is_in(&home.join("/"), module, "/") && functions.contains(&word.as_str()) {
-                faults.push((*line, format!("`{module}` may not name `{word}`")));
+        for (module, functions) in &not_called {
+            if functions.contains(&word) {
+                faults.push((line, format!("`{module}` may not name `{word}`")));
             }
         }
         if word == "path" && at(1) == "[" && at(2) == "#" {
-            faults.push((*line, "`#[path]` goes round the walls".to_owned()));
+            faults.push((line, "`#[path]` goes round the walls".to_owned()));
         }
-        let impure =
-            IMPURE_WORDS.iter().any(|w| called(w)) || matches!(word.as_str(), "async" | "await");
-        if is_pure && impure {
-            faults.push((*line, format!("is pure and names `{word}`")));
+        let is_impure =
+            || matches!(word, "async" | "await") || next(1) == "!" && IMPURE_WORDS.contains(&word);
+        if is_pure && is_impure() {
+            faults.push((line, format!("is pure and names `{word}`")));
         }
     }
     faults.into_iter().map(|(line, fault)| format!("{file}:{line}: {fault}")).collect()

@@ -20,17 +20,17 @@ pub enum Path {
     Other(Vec<String>),
 }
 
+/// A whole word, or one sign.
 #[derive(Debug, PartialEq, Eq)]
-struct Token {
-    line: usize,
-    /// A whole word, or one sign.
-    text: String,
+pub struct Token<'a> {
+    pub line: usize,
+    pub text: &'a str,
 }
 
-/// The paths in `text`, a file that is the module `home`.
-pub fn paths(text: &str, home: &[&str]) -> Vec<Named> {
+/// The paths in the tokens of a file that is the module `home`.
+pub fn paths(tokens: &[Token<'_>], home: &[&str]) -> Vec<Named> {
     let mut reader = Reader {
-        tokens: tokens(text),
+        tokens,
         at: 0,
         home: home.iter().map(|&s| s.to_owned()).collect(),
         inline: Vec::new(),
@@ -41,13 +41,8 @@ pub fn paths(text: &str, home: &[&str]) -> Vec<Named> {
     reader.found
 }
 
-/// The words and signs of `text`, with their lines.
-pub fn words(text: &str) -> Vec<(usize, String)> {
-    tokens(text).into_iter().map(|t| (t.line, t.text)).collect()
-}
-
-struct Reader {
-    tokens: Vec<Token>,
+struct Reader<'a> {
+    tokens: &'a [Token<'a>],
     at: usize,
     home: Vec<String>,
     /// The depths at which inline modules were opened.
@@ -56,9 +51,9 @@ struct Reader {
     found: Vec<Named>,
 }
 
-impl Reader {
-    fn peek(&self, ahead: usize) -> &str {
-        self.tokens.get(self.at + ahead).map_or("", |t| t.text.as_str())
+impl<'a> Reader<'a> {
+    fn peek(&self, ahead: usize) -> &'a str {
+        self.tokens.get(self.at + ahead).map_or("", |token| token.text)
     }
 
     fn is_sep(&self, ahead: usize) -> bool {
@@ -130,7 +125,7 @@ impl Reader {
         let line = self.tokens.get(self.at).map_or(0, |t| t.line);
         let mut alias = None;
         loop {
-            match self.peek(0).to_owned().as_str() {
+            match self.peek(0) {
                 "{" => {
                     self.at += 1;
                     while !matches!(self.peek(0), "}" | "") {
@@ -195,97 +190,96 @@ fn is_word(text: &str) -> bool {
     text.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
 
-fn tokens(text: &str) -> Vec<Token> {
-    let chars: Vec<char> = text.chars().collect();
-    let get = |i: usize| chars.get(i).copied().unwrap_or('\0');
+/// The words and signs of `text`. This works on bytes and with plain loops, because it reads all
+/// sources without optimisation.
+pub fn tokens(text: &str) -> Vec<Token<'_>> {
+    let bytes = text.as_bytes();
     let mut tokens = Vec::new();
-    let (mut i, mut line) = (0, 1);
-    while i < chars.len() {
-        let start = i;
-        match chars[i] {
-            '/' if get(i + 1) == '/' => {
-                while i < chars.len() && chars[i] != '\n' {
-                    i += 1;
-                }
+    let (mut at, mut line) = (0, 1);
+    while at < bytes.len() {
+        let start = at;
+        match bytes[at] {
+            b' ' | b'\t' | b'\r' => at += 1,
+            b'\n' => (at, line) = (at + 1, line + 1),
+            b'0'..=b'9' => at = word_end(bytes, at),
+            b'/' if bytes[at..].starts_with(b"//") => {
+                at = text[at..].find('\n').map_or(bytes.len(), |length| at + length);
             }
-            '/' if get(i + 1) == '*' => {
-                let mut depth = 0;
-                loop {
-                    match (get(i), get(i + 1)) {
-                        ('/', '*') => (depth, i) = (depth + 1, i + 2),
-                        ('*', '/') => (depth, i) = (depth - 1, i + 2),
-                        _ => i += 1,
-                    }
-                    if depth == 0 || i >= chars.len() {
-                        break;
-                    }
+            first => {
+                if let Some(end) = skipped_end(text, at) {
+                    at = end.min(bytes.len());
+                    line += text[start..at].matches('\n').count();
+                } else {
+                    at = if is_in_word(first) { word_end(bytes, at) } else { at + 1 };
+                    tokens.push(Token { line, text: &text[start..at] });
                 }
-            }
-            '"' => i = string_end(&chars, i),
-            '\'' if get(i + 1) == '\\' => {
-                i += 3;
-                while i < chars.len() && chars[i] != '\'' {
-                    i += 1;
-                }
-                i += 1;
-            }
-            '\'' if get(i + 2) == '\'' => i += 3,
-            // A lifetime: the sign goes, and the word after it is skipped here.
-            '\'' => i = word_end(&chars, i + 1),
-            c if c.is_alphabetic() || c == '_' => {
-                i = word_end(&chars, i);
-                let word: String = chars[start..i].iter().collect();
-                let hashes = chars[i..].iter().take_while(|c| **c == '#').count();
-                match word.as_str() {
-                    "r" | "br" | "cr" if get(i + hashes) == '"' => {
-                        i = raw_end(&chars, i + hashes + 1, hashes);
-                    }
-                    "b" | "c" if get(i) == '"' => i = string_end(&chars, i),
-                    // `b'x'`: the next turn reads it as a character.
-                    "b" if get(i) == '\'' => {}
-                    // `r#type` is the word `type`.
-                    "r" if hashes == 1 => i += 1,
-                    _ => tokens.push(Token { line, text: word }),
-                }
-            }
-            c if c.is_ascii_digit() => i = word_end(&chars, i),
-            c => {
-                if !c.is_whitespace() {
-                    tokens.push(Token { line, text: c.to_string() });
-                }
-                i += 1;
             }
         }
-        let end = i.min(chars.len());
-        line += chars[start..end].iter().filter(|c| **c == '\n').count();
     }
     tokens
 }
 
-fn word_end(chars: &[char], from: usize) -> usize {
-    let rest = &chars[from..];
-    from + rest.iter().take_while(|c| c.is_alphanumeric() || **c == '_').count()
+/// The place after the block comment, literal or lifetime at `at`, or after the prefix of a literal
+/// or of a raw identifier. `None` if a word or a sign begins there.
+fn skipped_end(text: &str, at: usize) -> Option<usize> {
+    let bytes = text.as_bytes();
+    match bytes[at..] {
+        [b'/', b'*', ..] => Some(comment_end(bytes, at)),
+        [b'"', ..] => Some(string_end(bytes, at)),
+        [b'\'', b'\\', ..] => Some(at + 4 + text[at + 3..].find('\'')?),
+        [b'\'', ..] => {
+            let after_character = at + 1 + text[at + 1..].chars().next()?.len_utf8();
+            let is_lifetime = bytes.get(after_character) != Some(&b'\'');
+            Some(if is_lifetime { word_end(bytes, at + 1) } else { after_character + 1 })
+        }
+        [b'b' | b'c', b'"' | b'\'', ..] | [b'b' | b'c', b'r', b'"' | b'#', ..] => Some(at + 1),
+        [b'r', b'"' | b'#', ..] => Some(raw_end(text, at + 1)),
+        _ => None,
+    }
+}
+
+/// Outside of comments and literals, only identifiers have characters beyond ASCII.
+fn is_in_word(byte: u8) -> bool {
+    matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | 0x80..)
+}
+
+fn word_end(bytes: &[u8], mut at: usize) -> usize {
+    while at < bytes.len() && is_in_word(bytes[at]) {
+        at += 1;
+    }
+    at
+}
+
+/// The place after a block comment that opens at `at`. It may contain others.
+fn comment_end(bytes: &[u8], mut at: usize) -> usize {
+    let mut depth = 0;
+    loop {
+        match bytes[at..] {
+            [b'/', b'*', ..] => (depth, at) = (depth + 1, at + 2),
+            [b'*', b'/', ..] => (depth, at) = (depth - 1, at + 2),
+            _ => at += 1,
+        }
+        if depth == 0 || at >= bytes.len() {
+            return at;
+        }
+    }
 }
 
 /// The place after a string that opens at `open`.
-fn string_end(chars: &[char], open: usize) -> usize {
-    let mut i = open + 1;
-    while i < chars.len() && chars[i] != '"' {
-        i += if chars[i] == '\\' { 2 } else { 1 };
+fn string_end(bytes: &[u8], open: usize) -> usize {
+    let mut at = open + 1;
+    while at < bytes.len() && bytes[at] != b'"' {
+        at += if bytes[at] == b'\\' { 2 } else { 1 };
     }
-    i + 1
+    at + 1
 }
 
-/// The place after a raw string whose inside begins at `from`.
-fn raw_end(chars: &[char], from: usize, hashes: usize) -> usize {
-    let mut i = from;
-    while i < chars.len() {
-        let closes = chars[i] == '"'
-            && chars[i + 1..].iter().take(hashes).filter(|c| **c == '#').count() == hashes;
-        if closes {
-            return i + 1 + hashes;
-        }
-        i += 1;
-    }
-    i
+/// The place after a raw string whose `r` ends at `from`. Of `r#type`, only `r#` is skipped.
+fn raw_end(text: &str, from: usize) -> usize {
+    let after_hashes = text[from..].trim_start_matches('#');
+    let hashes_end = text.len() - after_hashes.len();
+    let Some(inside) = after_hashes.strip_prefix('"') else { return hashes_end };
+
+    let closing = format!("\"{}", &text[from..hashes_end]);
+    inside.find(&closing).map_or(text.len(), |length| hashes_end + 1 + length + closing.len())
 }

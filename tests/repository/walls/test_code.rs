@@ -1,6 +1,6 @@
 //! Takes the items with `#[cfg(test)]` out of a file, because a unit test may use any module.
 
-use super::source::words;
+use super::source::tokens;
 
 const TEST_ATTRIBUTE: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
 
@@ -18,14 +18,14 @@ pub struct ShippedCode {
 
 /// Removes the tests, and also comments and literals.
 pub fn without_tests(text: &str) -> ShippedCode {
-    let (lines, words): (Vec<usize>, Vec<String>) = words(text).into_iter().unzip();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let (lines, words): (Vec<usize>, Vec<&str>) =
+        tokens(text).iter().map(|token| (token.line, token.text)).unzip();
 
     let mut code = ShippedCode { text: String::new(), test_modules: Vec::new() };
     let mut line = 1;
     let mut index = 0;
     while index < words.len() {
-        if words[index..].starts_with(&TEST_ATTRIBUTE) {
+        if words[index] == "#" && words[index..].starts_with(&TEST_ATTRIBUTE) {
             let item = first_item(&words[index..]);
             if let [.., "mod", name, ";"] = item {
                 code.test_modules.push((*name).to_owned());
@@ -34,10 +34,12 @@ pub fn without_tests(text: &str) -> ShippedCode {
             continue;
         }
 
-        code.text += &"\n".repeat(lines[index] - line);
+        while line < lines[index] {
+            code.text.push('\n');
+            line += 1;
+        }
         code.text += words[index];
         code.text += " ";
-        line = lines[index];
         index += 1;
     }
     code

@@ -1,9 +1,16 @@
-//! A small file system, for tests of a full disk.
+//! File systems in memory: a small one for tests of a full disk, and the shared one for tests of many syncs.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use tempfile::TempDir;
+
+/// A directory for a test that plays its own crashes, for which real syncs would only take time.
+pub(crate) fn dir_in_memory() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
 
 /// A tmpfs of its own, gone with the test.
 pub(crate) struct Tmpfs(pub(crate) PathBuf);

@@ -183,7 +183,7 @@ mod tests {
         #[test]
         fn keys_are_sorted_however_long_they_agree_and_whichever_bytes_they_end_with(
             shared_bytes in 0..20_usize,
-            endings in prop::collection::vec(prop::collection::vec(prop_oneof![4 => Just(0), 1 => Just(1), 1 => Just(255_u8)], 0..20), 0..200),
+            endings in prop::collection::vec(prop::collection::vec(prop::sample::select(&[0, 0, 0, 0, 1, 255_u8][..]), 0..20), 0..200),
         ) {
             let keys: BTreeSet<_> = endings.into_iter().map(|ending| [vec![0; shared_bytes], ending].concat()).collect();
             let collect = |key: &Vec<u8>| CollectedKey {

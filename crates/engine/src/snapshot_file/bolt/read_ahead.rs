@@ -76,7 +76,7 @@ mod tests {
         fn any_reads_return_the_bytes_of_the_file_and_none_beyond_its_end(
             reads in prop::collection::vec((prop::option::weighted(0.2, 0..600_000_usize), prop_oneof![9 => 0..9000_usize, 1 => 0..300_000_usize]), 0..40),
         ) {
-            let (file, end): (Vec<u8>, _) = ((0..=250).cycle().take(600_000).collect(), 500_000);
+            let (file, end) = (Vec::from_iter(0..=250_u8).repeat(2400), 500_000);
             let (mut reader, mut offset) = (ReadAhead::new(io::Cursor::new(&file), end as u64), 0);
 
             for (jump, length) in reads {
@@ -85,7 +85,7 @@ mod tests {
                 let read = reader.append_to(&mut bytes, offset as u64, length);
 
                 prop_assert_eq!(read.is_ok(), length == 0 || offset + length <= end);
-                prop_assert!(read.is_err() || bytes.iter().eq(file.iter().skip(offset).take(length)));
+                prop_assert!(read.is_err() || bytes == file.get(offset..offset + length).unwrap_or_default());
                 offset += length;
             }
         }

@@ -12,6 +12,7 @@ use quorate_engine::checkpoint::{
 use quorate_engine::mvcc::{RecordSource, StoreError};
 
 use crate::checkpoint::support::{Random, at, batch, copy_dir, last_said, record, revisions};
+use crate::tmpfs::dir_in_memory;
 
 const LAST: i64 = 1200;
 
@@ -97,7 +98,7 @@ fn try_with(original: &Path, kept: &[i64], what: &str, harm: impl FnOnce(&Path))
 #[test]
 fn a_changed_byte_or_a_cut_is_damage_or_does_not_matter() {
     // sled says a lot before it gives up; that is not what is looked at here.
-    let dir = tempfile::tempdir().unwrap();
+    let dir = dir_in_memory();
     let original = dir.path().join("store");
     let kept = make(&original);
     assert_eq!(open_copy(&original).unwrap(), kept);
@@ -138,7 +139,7 @@ fn a_changed_byte_or_a_cut_is_damage_or_does_not_matter() {
 
 #[test]
 fn metadata_that_went_back_is_damage_at_every_length() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = dir_in_memory();
     let original = dir.path().join("store");
     let kept = make(&original);
     let logs = files(&original).into_iter().filter(|it| it.to_string_lossy().contains("/log_"));
@@ -164,6 +165,7 @@ fn metadata_that_went_back_is_damage_at_every_length() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_store_mixed_of_two_times_is_damage() {
     let dir = tempfile::tempdir().unwrap();
     let original = dir.path().join("store");

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::checkpoint::migration::{RELEASES, assert_opens_whole, unpack};
 use crate::checkpoint::support::{at, batch, copy_dir, revisions};
+use crate::tmpfs::dir_in_memory;
 
 const ROUNDS: i64 = 3;
 
@@ -59,8 +60,7 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn new<'a>(original: &Path, work: &'a str) -> Trial<'a> {
-        // The loss is played from a journal, so real syncs would only take time.
-        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let dir = dir_in_memory();
         copy_dir(original, &dir.path().join("disk"));
         fs::create_dir(dir.path().join("undo")).unwrap();
         Trial { dir, work }
@@ -133,6 +133,7 @@ fn a_store_survives_a_kill_and_a_power_loss_at_every_pair_of_points() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn a_migration_survives_a_power_loss_at_any_point() {
     let dir = tempfile::tempdir().unwrap();
     unpack(RELEASES[0].0, dir.path());

@@ -3,6 +3,7 @@
 use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use quorate_engine::checkpoint::{Batch, Checkpoint};
@@ -15,10 +16,13 @@ pub fn at(main: i64) -> Revision {
 
 /// The record of a revision: its value follows from it.
 pub fn record(main: i64) -> Record {
-    let value: Vec<u8> = (0..256).map(|n| (main * 31 + n * 7).to_le_bytes()[0]).collect();
+    // Without optimisation, making each value byte by byte would take longer than storing it.
+    static PATTERN: LazyLock<Bytes> =
+        LazyLock::new(|| (0..512_u32).map(|at| (at * 7).to_le_bytes()[0]).collect());
+    let start = usize::from((main * 31).to_le_bytes()[0]);
     let kv = KeyValue {
         key: format!("key/{:08}", main % 1000).into(),
-        value: value.into(),
+        value: PATTERN.slice(start..start + 256),
         create_revision: main,
         mod_revision: main,
         version: 1,

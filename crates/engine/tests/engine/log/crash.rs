@@ -8,10 +8,11 @@ use quorate_engine::log::{Log, check_records};
 use crate::log::support::{
     Place, START, at, contents, entries, entry, mix, overwrite, plain, put_back, read_all,
 };
+use crate::tmpfs::dir_in_memory;
 
 #[test]
 fn a_file_that_ends_at_any_byte_keeps_all_that_was_acknowledged_before() {
-    let place = Place::new(plain());
+    let place = Place::below(dir_in_memory(), plain());
     let log = place.create();
     // Where each acknowledged record ends, and what has to be there from then on.
     let mut acknowledged = vec![(START, (0, None))];
@@ -59,7 +60,7 @@ fn a_file_that_ends_at_any_byte_keeps_all_that_was_acknowledged_before() {
 
 #[test]
 fn any_sectors_of_the_last_group_may_be_missing() {
-    let place = Place::new(plain());
+    let place = Place::below(dir_in_memory(), plain());
     let log = place.create();
     place.append(&log, entries(1, 0..10)).unwrap();
     let synced = START + log.stats().bytes;

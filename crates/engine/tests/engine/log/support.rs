@@ -43,8 +43,12 @@ pub struct Place {
 
 impl Place {
     pub fn new(options: LogOptions) -> Place {
+        Place::below(TempDir::new().unwrap(), options)
+    }
+
+    pub fn below(root: TempDir, options: LogOptions) -> Place {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        Place { root: TempDir::new().unwrap(), options, runtime }
+        Place { root, options, runtime }
     }
 
     pub fn dir(&self) -> PathBuf {

@@ -28,6 +28,8 @@ async fn write_until_purged(member: &Member, index: u64) {
     while member.node.first_log_index() <= index {
         assert!(now().since(begun) < LONG, "the log is not purged");
         put_somewhere(&[member], "more", "1").await;
+        // The wait is for the flushes, so more writes would only keep a core busy.
+        tokio::time::sleep(Duration::from_millis(3)).await;
     }
 }
 

@@ -81,7 +81,10 @@ async fn the_previous_values_of_a_large_revision_are_read_only_while_it_is_sent(
         let mut events = stream.next().await.events;
         served.compact(start_revision);
         if is_slow {
+            // The server runs on this thread, so its time skips ahead too.
+            tokio::time::pause();
             tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+            tokio::time::resume();
         }
         while events.len() < values.len()
             && let Ok(response) = stream.result().await
