@@ -6,16 +6,19 @@ use quorate_testkit::cluster::verify_at;
 use quorate_testkit::etcdctl::etcdctl;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal};
+use quorate_testkit::writer::Written;
 use quorate_testkit::{on_both_engines, on_etcd, wire};
 use serde_json::Value;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
-use crate::lab::{Lab, fill, nodes, require, wait_for};
+use crate::lab::{Ids, Lab, fill, nodes, require, wait_for};
 
 on_both_engines![
     a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members,
+    #[ignore = "slow, so the release check runs it"]
+    the_former_data_outlasts_later_repairs_and_a_second_recovery_can_keep_the_revision,
     a_recovery_from_the_backups_sets_aside_what_the_hosts_have,
     #[ignore = "for `make torture`"]
     a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed,
@@ -76,44 +79,75 @@ fn healed_as_new_cluster(lab: &Lab) {
     put(lab.listed()[0], "healed");
 }
 
-fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members(engine: Engine) {
-    in_lab(engine, |lab| {
-        lab.shorten_delays();
-        // The log is purged, so that the data is partly in a snapshot.
-        lab.set_snapshot_count(50);
-        lab.set_remediation("keepAside: 1");
-        let (ids, writer) = (lab.found(), lab.writer());
-        let [survivor, returning, reinstalled] = lab.leader_first();
-        fill(survivor, 300);
-        is_refused(&recover(survivor, &[returning, reinstalled]), "nothing to recover");
-        let written = writer.stop();
-        returning.power_off();
-        // The leader steps down a second after its last follower, so the write has to come at once.
-        reinstalled.signal_engine(Signal::STOP);
-        wire::put(&[survivor.endpoint()], "uncommitted", b"x").unwrap_err();
-        reinstalled.power_off();
+/// A cluster that was recovered from its leader, and that the other two hosts have joined.
+struct Recovered<'a> {
+    survivor: &'a Host,
+    returning: &'a Host,
+    reinstalled: &'a Host,
+    former_ids: Ids,
+    written: Written,
+}
 
-        is_refused(&recover(survivor, &[returning]), "name it in --lost");
-        assert!(recover(survivor, &[returning, reinstalled]).ok().contains("above all former"));
-        assert!(has_key(survivor, "uncommitted"));
-        assert!(put(survivor, "afterwards") > BILLION);
-        let former = etcdctl(3, &[survivor.endpoint()], &["get", "--rev=300", "uncommitted"]);
-        assert!(former.stderr.contains("has been compacted"), "{}", former.text());
-        returning.boot();
-        reinstalled.install(&lab.yaml());
-        healed_as_new_cluster(lab);
-        let recovered = lab.replaced(&ids, &lab.three());
+fn found_and_recover(lab: &Lab) -> Recovered<'_> {
+    lab.shorten_delays();
+    // The log is purged, so that the data is partly in a snapshot.
+    lab.set_snapshot_count(50);
+    lab.set_remediation("keepAside: 1");
+    let (ids, writer) = (lab.found(), lab.writer());
+    let [survivor, returning, reinstalled] = lab.leader_first();
+    fill(survivor, 300);
+    is_refused(&recover(survivor, &[returning, reinstalled]), "nothing to recover");
+    let written = writer.stop();
+    returning.power_off();
+    // The leader steps down a second after its last follower, so the write has to come at once.
+    reinstalled.signal_engine(Signal::STOP);
+    wire::put(&[survivor.endpoint()], "uncommitted", b"x").unwrap_err();
+    reinstalled.power_off();
+
+    is_refused(&recover(survivor, &[returning]), "name it in --lost");
+    assert!(recover(survivor, &[returning, reinstalled]).ok().contains("above all former"));
+    assert!(has_key(survivor, "uncommitted"));
+    assert!(put(survivor, "afterwards") > BILLION);
+    let former = etcdctl(3, &[survivor.endpoint()], &["get", "--rev=300", "uncommitted"]);
+    assert!(former.stderr.contains("has been compacted"), "{}", former.text());
+    returning.boot();
+    reinstalled.install(&lab.yaml());
+    healed_as_new_cluster(lab);
+    lab.replaced(&ids, &lab.three());
+    Recovered { survivor, returning, reinstalled, former_ids: ids, written }
+}
+
+impl Recovered<'_> {
+    /// Panics unless the cluster has all writes, and the hosts still have the former cluster's data.
+    #[track_caller]
+    fn verify(&self, lab: &Lab) {
+        lab.verify_written(&self.written);
+        for host in [self.survivor, self.returning] {
+            let kept = host.quorate(&["aside", "list"]).ok();
+            assert!(kept.contains(&format!("{:x}", self.former_ids[&host.name])), "{kept}");
+        }
+    }
+}
+
+fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members(engine: Engine) {
+    in_lab(engine, |lab| found_and_recover(lab).verify(lab));
+}
+
+fn the_former_data_outlasts_later_repairs_and_a_second_recovery_can_keep_the_revision(
+    engine: Engine,
+) {
+    in_lab(engine, |lab| {
+        let recovered = found_and_recover(lab);
+        let Recovered { survivor, returning, reinstalled, .. } = recovered;
+        let ids = lab.ids();
+
         // A repair sets newer data aside, which does not displace that of the former cluster.
         survivor.quorate(&["replace", &returning.name, "-y"]).ok();
-        let repaired = lab.replaced(&recovered, &[returning]);
+        let repaired = lab.replaced(&ids, &[returning]);
         // The survivor has the former data inside its data directory.
         returning.quorate(&["replace", &survivor.name, "-y"]).ok();
         lab.replaced(&repaired, &[survivor]);
-        lab.verify_written(&written);
-        for host in [survivor, returning] {
-            let kept = host.quorate(&["aside", "list"]).ok();
-            assert!(kept.contains(&format!("{:x}", ids[&host.name])), "{kept}");
-        }
+        recovered.verify(lab);
 
         // Without a place for temporary files there is no snapshot, but the node's files can be copied.
         let last = put(survivor, "last");
@@ -126,7 +160,7 @@ fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members(en
         let copied = recover_with(&["--keep-revision"], survivor, &[returning, reinstalled]);
         assert!(copied.ok().contains("restart all clients"));
         assert!((last + 1..2 * BILLION).contains(&put(survivor, "copied")));
-        verify_at(&[survivor.endpoint()], &written);
+        verify_at(&[survivor.endpoint()], &recovered.written);
 
         survivor.stop_agent();
         survivor.quorate(&["down"]).ok();

@@ -45,6 +45,7 @@ on_both_engines![
 ];
 
 on_etcd![
+    #[ignore = "slow, so the release check runs it"]
     an_etcd_binary_that_skips_a_version_or_panics_costs_no_member,
     #[ignore = "for `make torture`"]
     a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent,

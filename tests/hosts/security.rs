@@ -22,17 +22,24 @@ use quorate_testkit::writer::Writer;
 use crate::adoption::NOBODY;
 use crate::agent::Status;
 use crate::apart::in_lab;
+use crate::distance::found;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{CLUSTER, Lab, require, wait_for};
 
 on_both_engines![
     hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost,
+    #[ignore = "slow, so the release check runs it"]
+    members_of_another_user_are_kept_renewed_and_replaced,
     #[ignore = "restarts every member eight times; for `make torture`"]
     hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write,
     #[ignore = "for `make torture`"]
     hosts_with_tls_and_users_recover_from_a_lost_quorum,
     another_backup_key_is_reported_and_a_restore_after_the_founding_is_refused,
 ];
+
+/// The user alice, who may read and write the keys below `/app/`.
+const AUTH: &str = "auth: {roles: [{name: app, permissions: [{prefix: /app/, access: ReadWrite}]}], \
+                    users: [{name: alice, roles: [app]}]}";
 
 impl Host {
     pub(crate) fn ca_file(&self) -> std::path::PathBuf {
@@ -101,10 +108,8 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         let store = lab.dir.join("store");
         fs::create_dir(&store).unwrap();
         let store = format!("store: {{path: {}}}", store.display());
-        let role = "{name: app, permissions: [{prefix: /app/, access: ReadWrite}]}";
-        let auth = format!("auth: {{roles: [{role}], users: [{{name: alice, roles: [app]}}]}}");
         let backup = format!("backup: {{{store}, changesSeconds: 1, drillSchedule: never}}");
-        let file = with_fields(lab, &["tls: {}", &auth, &backup]);
+        let file = with_fields(lab, &["tls: {}", AUTH, &backup]);
         let hosts @ [first, second, third] = lab.three();
         first.set_member_user("nobody");
         second.set_member_user("nobody");
@@ -168,7 +173,7 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         third.reports("the former backups", |status| status.mentions("acknowledgeFormer"));
         let restore = |at: &str| {
             let restore = format!("restore: {{from: {{{store}}}, at: {{{at}}}}}");
-            with_fields(lab, &["tls: {}", &auth, &backup, &restore])
+            with_fields(lab, &["tls: {}", AUTH, &backup, &restore])
         };
         for host in hosts {
             host.write_file(&restore("revision: 999"));
@@ -182,73 +187,88 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         assert_ne!(restored["clusterId"], id);
         assert_eq!(restored["restore"]["cluster"], id);
         third.answers("users/alice", "get /app/b", "second");
-
-        let renewed = restore("").replace("tls: {}", "tls: {client: {names: [db.example.org]}}");
-        members_of_another_user_are_kept_renewed_and_replaced(lab, &renewed);
+        assert_eq!(hosts.map(user_of), [NOBODY, NOBODY, 0].map(Some));
+        assert_member_reads_only_its_own_files(first);
     });
 }
 
-/// The first two hosts run their members as `nobody`, and the third as root. The cluster file
-/// `renewed` needs new certificates.
-fn members_of_another_user_are_kept_renewed_and_replaced(lab: &Lab, renewed: &str) {
-    let hosts @ [first, second, third] = lab.three();
-    let user_of =
-        |host: &Host| Some(fs::metadata(format!("/proc/{}", host.engine()?.pid)).ok()?.uid());
-    assert_eq!(hosts.map(user_of), [NOBODY, NOBODY, 0].map(Some));
-    let loaded = || {
-        let state = fs::read(first.node_home().join("state.json")).unwrap();
-        serde_json::from_slice::<serde_json::Value>(&state).unwrap()["tls"]["certificates"].take()
-    };
-    let (node, before) = (first.node(), loaded());
-    let reads_only_its_own_files = || {
-        first.shell(&format!(
-            "cd /var/lib/quorate/{CLUSTER}
+/// The user that the host's engine runs as.
+fn user_of(host: &Host) -> Option<u32> {
+    Some(fs::metadata(format!("/proc/{}", host.engine()?.pid)).ok()?.uid())
+}
+
+#[track_caller]
+fn assert_member_reads_only_its_own_files(host: &Host) {
+    host.shell(&format!(
+        "cd /var/lib/quorate/{CLUSTER}
          member='setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups'
          $member test -r tls/members/server.pem -a ! -w tls/members/ca.crt
          for file in tls/ca/authority.pem tls/root/tls.key tls/users/alice/tls.key host.json .; do
              test -e $file
              $member test ! -r $file
          done"
-        ));
-    };
-    reads_only_its_own_files();
-    first.stop_agent();
-    first.shell(&format!(
-        "cd /var/lib/quorate; chown {NOBODY} .; chown -R {NOBODY}:{NOBODY} {CLUSTER}"
     ));
-    first.start_agent(&[]);
-    for host in hosts {
-        host.write_file(renewed);
-    }
-    wait_for("the renewal", || require(loaded() != before, &before));
-    first.is_healthy();
-    assert_eq!(first.node(), node, "the member was restarted");
-    reads_only_its_own_files();
+}
 
-    let node = second.node();
-    delete_dir_if_exists(&second.data());
-    wait_for("a new member", || require(second.node().is_some() && second.node() != node, node));
-    second.is_healthy();
+fn members_of_another_user_are_kept_renewed_and_replaced(engine: Engine) {
+    in_lab(engine, |lab| {
+        lab.shorten_delays();
+        let hosts @ [first, second, third] = lab.three();
+        first.set_member_user("nobody");
+        second.set_member_user("nobody");
+        found(lab, &[AUTH]);
+        first.answers("users/alice", "put /app/b second", "OK");
+        assert_eq!(hosts.map(user_of), [NOBODY, NOBODY, 0].map(Some));
 
-    // Each host has this setting in its own network namespace.
-    let open_ports_from =
-        |port| third.shell(&format!("echo {port} >/proc/sys/net/ipv4/ip_unprivileged_port_start"));
-    let node = third.node();
-    open_ports_from(3000);
-    third.set_member_user("nobody");
-    third.restart_agent(&[]);
-    second.reports("the closed port", |it| it.mentions("keeps its user for now"));
-    lab.outlast_quiet_time();
-    assert_eq!(third.node(), node, "the member was stopped for a user that cannot run it");
-    open_ports_from(1024);
-    first.set_member_user("root");
-    first.restart_agent(&[]);
-    for (host, id) in [(third, NOBODY), (first, 0)] {
-        wait_for("the other user", || require(user_of(host) == Some(id), user_of(host)));
-        host.is_healthy();
-    }
-    assert_eq!(user_of(second), Some(NOBODY));
-    third.answers("users/alice", "get /app/b", "second");
+        // This file needs new certificates.
+        let renewed = with_fields(lab, &["tls: {client: {names: [db.example.org]}}", AUTH]);
+        let loaded = || {
+            let state = fs::read(first.node_home().join("state.json")).unwrap();
+            serde_json::from_slice::<serde_json::Value>(&state).unwrap()["tls"]["certificates"]
+                .take()
+        };
+        let (node, before) = (first.node(), loaded());
+        first.stop_agent();
+        first.shell(&format!(
+            "cd /var/lib/quorate; chown {NOBODY} .; chown -R {NOBODY}:{NOBODY} {CLUSTER}"
+        ));
+        first.start_agent(&[]);
+        for host in hosts {
+            host.write_file(&renewed);
+        }
+        wait_for("the renewal", || require(loaded() != before, &before));
+        first.is_healthy();
+        assert_eq!(first.node(), node, "the member was restarted");
+        assert_member_reads_only_its_own_files(first);
+
+        let node = second.node();
+        delete_dir_if_exists(&second.data());
+        wait_for("a new member", || {
+            require(second.node().is_some() && second.node() != node, node)
+        });
+        second.is_healthy();
+
+        // Each host has this setting in its own network namespace.
+        let open_ports_from = |port| {
+            third.shell(&format!("echo {port} >/proc/sys/net/ipv4/ip_unprivileged_port_start"))
+        };
+        let node = third.node();
+        open_ports_from(3000);
+        third.set_member_user("nobody");
+        third.restart_agent(&[]);
+        second.reports("the closed port", |it| it.mentions("keeps its user for now"));
+        lab.outlast_quiet_time();
+        assert_eq!(third.node(), node, "the member was stopped for a user that cannot run it");
+        open_ports_from(1024);
+        first.set_member_user("root");
+        first.restart_agent(&[]);
+        for (host, id) in [(third, NOBODY), (first, 0)] {
+            wait_for("the other user", || require(user_of(host) == Some(id), user_of(host)));
+            host.is_healthy();
+        }
+        assert_eq!(user_of(second), Some(NOBODY));
+        third.answers("users/alice", "get /app/b", "second");
+    });
 }
 
 /// Connects the writer anew, with the certificate of root that this host has now.
