@@ -101,6 +101,7 @@ fn run_remedy(problem: &Problem, words: &str) {
 }
 
 #[test]
+#[ignore = "for `make remedies`"]
 fn the_status_of_any_etcd_names_its_problems_with_commands_that_end_them() {
     let etcds = Etcds::start();
     let [first, _, third] = &etcds.members;

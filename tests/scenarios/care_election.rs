@@ -50,6 +50,7 @@ fn wait_for_problem(member: &Member, reason: &str, is_expected: bool) -> Option<
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn agents_elect_one_for_the_upkeep_and_keep_the_first_cluster_id() {
     let etcds = Etcds::start();
     let [first, second, third] = &etcds.members;

@@ -17,12 +17,9 @@ on_both_engines![
     a_short_freeze_and_a_killed_follower_or_leader_cost_no_member_and_no_write,
     all_members_killed_at_once_are_started_from_their_data_also_by_the_next_up,
     a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost,
-    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_before_the_first_start_is_finished,
     a_founding_interrupted_after_the_first_start_is_finished,
-    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_after_the_second_start_is_finished,
-    #[ignore = "slow, so the release check runs it"]
     a_founding_interrupted_after_the_last_start_is_finished,
     a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster,
     #[ignore = "slow, so the release check runs it"]

@@ -20,7 +20,6 @@ on_both_engines![
     #[ignore = "slow, so the release check runs it"]
     a_stopped_member_whose_data_dir_is_deleted_is_replaced,
     a_member_whose_record_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
-    #[ignore = "slow, so the release check runs it"]
     a_member_whose_frame_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
     a_deleted_home_and_a_stale_data_dir_that_is_put_back_each_get_a_new_member,
     with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace,

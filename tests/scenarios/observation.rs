@@ -22,6 +22,7 @@ on_both_engines![
     status_does_not_take_a_slow_answer_for_a_lost_quorum,
     safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched,
     a_running_members_lost_settings_cost_a_restart_and_no_member,
+    #[ignore = "slow, so the release check runs it"]
     what_cannot_be_looked_at_keeps_no_member_running,
     safety_6_a_step_planned_before_another_failure_is_refused,
     a_second_ctrl_c_stops_members_that_hang,

@@ -57,6 +57,7 @@ fn the_status_tells_who_ran_a_command_and_a_record_that_fails_stops_none() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn up_gives_the_journal_the_priority_of_each_event() {
     let cluster = Cluster::declared(1);
     cluster.write_spec();

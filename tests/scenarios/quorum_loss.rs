@@ -20,6 +20,7 @@ use quorate_testkit::wire::{Member, vouched_list};
 on_both_engines![
     two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back,
     two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster,
+    #[ignore = "slow, so the release check runs it"]
     two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were,
     #[ignore = "slow, so the release check runs it"]
     a_survivor_restarted_without_a_quorum_is_left_in_peace,

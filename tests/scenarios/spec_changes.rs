@@ -29,7 +29,6 @@ on_both_engines![
     the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards,
     #[ignore = "slow, so the release check runs it"]
     the_file_that_drops_the_node_under_repair_ends_the_repair,
-    #[ignore = "slow, so the release check runs it"]
     a_renamed_node_is_a_new_place_with_a_new_member,
     #[ignore = "slow, so the release check runs it"]
     an_address_that_another_live_member_has_is_refused_while_running,

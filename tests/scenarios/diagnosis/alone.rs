@@ -190,6 +190,7 @@ fn a_unit_that_is_stopped_or_misconfigured_or_has_a_rival_is_brought_back() {
 }
 
 #[test]
+#[ignore = "for `make remedies`"]
 fn another_etcd_that_serves_at_the_members_urls_is_not_taken_for_the_member() {
     let addresses = Addresses::claim();
     let host = Host::serving(Kind::Systemd, &addresses.host(1));

@@ -10,6 +10,7 @@ use quorate_testkit::wire;
 use super::Site;
 
 #[test]
+#[ignore = "for `make remedies`"]
 fn each_mistake_in_the_file_of_an_agent_ends_with_the_edit_that_the_status_names() {
     let site = Site::of_etcds(1, &[]);
     let status = site.on_host(0);
