@@ -11,7 +11,7 @@ mod notices;
 mod ownership;
 mod problems_page;
 mod remedies;
-mod repeats;
 mod resource_name;
+mod scripts;
 mod settings_page;
 mod walls;

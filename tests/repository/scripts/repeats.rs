@@ -1,4 +1,4 @@
-//! Checks that `make torture-scenarios` hides no failure of any of its repeats.
+//! Checks that `make repeats` hides no failure of any of its repeats.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +13,7 @@ fn make_with(repeats: &str, failing_run: usize) -> (bool, usize) {
     fs::write(&runs, "").expect("the count is written");
 
     let made = Command::new("make")
-        .args(["--assume-old=prepare", "torture-scenarios"])
+        .args(["--assume-old=prepare", "repeats"])
         .args([format!("REPEATS={repeats}"), format!("nextest=sh '{}'", script.display())])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .env_remove("MAKEFLAGS")
