@@ -8,6 +8,9 @@ cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 # An empty value replaces the flags of .cargo/config.toml, which only the tests need.
 export PATH RUSTFLAGS="${RUSTFLAGS:-}"
+# The binary holds no date. A change of this variable, which the packages need, would still compile the C
+# libraries again, and all that depends on them.
+unset SOURCE_DATE_EPOCH
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [ "${1:-}" = --example ]; then built=examples/$2; else built=quorate && set -- --bin quorate; fi
