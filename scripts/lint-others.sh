@@ -73,7 +73,8 @@ check_python() {
 
 # `go vet` takes whole packages, so what it reports about their exempt files is dropped: vet_package DIRECTORY
 vet_package() {
-    if output=$(CGO_ENABLED=0 go vet -C "$1" . 2>&1); then return; fi
+    # Go compiles all that the package imports, and nothing of that is run.
+    if output=$(CGO_ENABLED=0 go vet -C "$1" -gcflags='all=-N -l' . 2>&1); then return; fi
 
     has_exempt_findings='' findings=''
     for line in $output; do

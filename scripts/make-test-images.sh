@@ -33,7 +33,8 @@ built=${CARGO_TARGET_DIR:-target}/$profile
 pack() {
     program=$1 path=$2 linked=$3
     shift 3
-    strip --strip-debug -o "$directory/program" "$program"
+    # Symbols are half of a debug build, which each node has to hash and unpack.
+    strip -o "$directory/program" "$program"
     sh scripts/make-image.sh --tag "$image" --output "$archive" --libraries-of "$linked" \
         --file "$directory/program:$path" --entrypoint "$path" "$@" >&2
     rm "$directory/program"

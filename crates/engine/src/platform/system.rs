@@ -238,7 +238,7 @@ pub(crate) mod threads {
         ) -> io::Result<Thread> {
             let run = move || {
                 let end = work.now_or_never();
-                debug_assert!(end.is_some(), "work that waits without blocking");
+                assert!(end.is_some(), "work that waits without blocking");
             };
             thread::Builder::new().name(name.to_owned()).spawn(run).map(Thread)
         }

@@ -371,14 +371,16 @@ impl SegmentReader {
 
     /// Checks that only zeros follow the last record, because the rest of the file is preallocated.
     fn check_zeros_follow(&mut self) -> Result<Option<(LogDefect, bool)>, WalError> {
-        let mut buffer = vec![0; 64 << 10];
+        // That is up to 64 MB, and slices are compared many bytes at a time.
+        let zeros = vec![0_u8; 64 << 10];
+        let mut buffer = zeros.clone();
         loop {
             let read = self.file.read(&mut buffer);
             let read = read.map_err(|source| WalError::Io { path: self.path.clone(), source })?;
             if read == 0 {
                 return Ok(None);
             }
-            if buffer[..read].iter().any(|byte| *byte != 0) {
+            if buffer[..read] != zeros[..read] {
                 return Ok(Some((self.defect("bytes follow the last record"), true)));
             }
         }
