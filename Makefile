@@ -1,10 +1,10 @@
 # The two commands of the README are `make try` and `make test`. `make help` lists the common targets,
-# and CONTRIBUTING.md all. Each first installs what it needs, except for the programs that its help names.
+# and tests/README.md the others. Each first installs what it needs, except for the programs that its help names.
 
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build prepare-lint lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm ansible e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade remedies deny fuzz mutants
+.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build prepare-lint lint fix quick-test build-tests short-tests new-seeds long-tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm ansible e2e-testbed e2e-rest e2e-etcd soak repeats bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade remedies deny fuzz mutants
 
 # Where cargo puts the binary.
 OUT = $(or $(CARGO_TARGET_DIR),target)
@@ -35,12 +35,12 @@ ROUNDS ?= 25
 REPEATS ?= 5
 SECONDS ?= 600
 # The release before this one, which it runs beside, and those that it refuses to run beside.
-FORMER ?= 42450b37
-TOO_OLD ?= d93a304
+FORMER ?= 7f667db8
+TOO_OLD ?= 42450b37
 
 help:
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
-	@echo "CONTRIBUTING.md lists the other targets."
+	@echo "tests/README.md lists the other targets."
 
 # This leaves out jemalloc and the engine's optimisation, which take longest. The features are those that
 # the tests turn on, so that they reuse all other dependencies.
@@ -60,10 +60,14 @@ test: prepare ## Unit and integration tests, and one real story of each feature
 check: prepare ## For every commit: the lints, and the tests that start no cluster
 	@sh scripts/list-skips.sh $(MAKE) lint quick-test
 
-verify: prepare ## All that CI runs; changes no tracked file
-	@sh scripts/list-skips.sh sh scripts/unchanged.sh $(MAKE) test verify-rest
+# What only computes runs at the lowest priority, beside the tests that wait for real clusters. The linters
+# are installed before, because sudo cannot ask for a password from there.
+verify: prepare prepare-lint ## All that CI runs; changes no tracked file
+	@sh scripts/unchanged.sh $(stages) build-tests
+	@sh scripts/list-skips.sh sh scripts/unchanged.sh \
+		sh scripts/beside.sh "$(stages) lint simulate walk" $(stages) test smoke long-tests
 
-release-check: prepare ## Every test that there is, for hours. It resumes; PARTS="..." for some parts
+release-check: prepare ## Each test once, for hours. It resumes; PARTS="..." for some parts
 	@MAKE="$(MAKE)" sh scripts/list-skips.sh sh scripts/release-check.sh $(PARTS)
 
 e2e: ## Test the operator in a kind cluster of its own. Needs kind, kubectl, Helm 4 and Go
@@ -134,19 +138,11 @@ short-tests: prepare
 
 # etcd gets only the stories in which the engine matters: its process, its data, its alarms and its
 # versions. `torture-scenarios` and `torture-hosts` repeat the others on it.
-about_etcd = ^(adoption|alarms|compaction|upstream)::|::an_etcd_|_wrapper|_by_its_lock|::optional_certificates|_data_dir_is_deleted
+about_etcd = ^(adoption|compaction)::|^alarms::(a_leader_whose|unused_space)|::an_etcd_|_wrapper|_by_its_lock|::optional_certificates|a_running_member_whose_data_dir_is_deleted
 repeated_on_etcd = (binary(hosts) + binary(scenarios)) & test(/::etcd$$/) - test(/$(about_etcd)/)
 
 long-tests: prepare
 	$(nextest) $(programs) --profile short --ignore-default-filter -E 'not default() - ($(repeated_on_etcd))'
-
-# What only computes runs at the lowest priority, beside the tests that wait for real clusters. The linters
-# are installed before, because sudo cannot ask for a password from there.
-verify-rest: prepare prepare-lint
-	@sh scripts/list-skips.sh sh scripts/beside.sh "$(stages) lint simulate walk" $(stages) long-tests smoke
-
-tests: test
-	@sh scripts/beside.sh "$(MAKE) simulate walk" $(MAKE) long-tests
 
 walk: prepare
 	$(optimised) --test walk -- --nocapture
@@ -160,10 +156,12 @@ scenarios: prepare
 hosts: prepare
 	$(nextest) --test hosts -- $(ARGS)
 
-smoke: prepare
-	@sh scripts/e2e-testbed.sh --if-possible smoke every_field_of_the_definition
+smoke_tests = smoke every_field_of_the_definition
 
-# The parts of `release-check`.
+smoke: prepare
+	@sh scripts/e2e-testbed.sh --if-possible $(smoke_tests)
+
+# The parts of `release-check`, which .config/release-check.txt lists.
 
 # `simulate` has fixed seeds, so that only a change can make it fail. These differ in each run.
 new-seeds:
@@ -199,36 +197,39 @@ ansible: prepare-build
 e2e-testbed: prepare-build
 	@sh scripts/list-skips.sh sh scripts/e2e-testbed.sh $(ARGS)
 
-bench-kube:
-	@exec sh scripts/bench-kube.sh $(ARGS)
+# The release's own binary is fast enough for two scenarios at a time.
+e2e_of_release = QUORATE_E2E_STATIC=1 QUORATE_E2E_THREADS=$(or $(QUORATE_E2E_THREADS),2) sh scripts/list-skips.sh sh scripts/e2e-testbed.sh
 
-measure: prepare
-	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
-	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test hosts --test scenarios -- --ignored --nocapture figures::
-	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
-	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh many::ten_clusters
+e2e-rest: prepare-build
+	@$(e2e_of_release) $(addprefix --skip ,$(smoke_tests))
+
+# These are the scenarios in which the engine matters. `soak` runs all on etcd.
+e2e-etcd: prepare-build
+	@QUORATE_E2E_ENGINE=etcd $(e2e_of_release) auth:: backup::a_cluster_that_loses clients:: healing:: remedies::by_hand:: \
+		remedies::data:: remedies::outages:: reports:: restarts:: rolling::an_option_and_an_image stalls:: tls::
 
 torture:
 	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios
 
+slow_tests = QUORATE_ROUNDS=$(ROUNDS) $(nextest) $(programs) --profile torture
+
 torture-nodes: prepare
-	QUORATE_ROUNDS=$(ROUNDS) $(nextest) $(programs) --profile torture --run-ignored only -E 'binary(engine) + binary(node) + binary(torture)'
+	$(slow_tests) --run-ignored only -E 'not (binary(hosts) + binary(scenarios))'
+
+# nextest has no filter for ignored tests, so it takes two runs to leave out exactly what CI has run.
+stories_beyond_ci = result=0; \
+	$(slow_tests) --run-ignored only -E 'binary($(1))' || result=1; \
+	$(slow_tests) -E 'binary($(1)) & ($(repeated_on_etcd))' || result=1; \
+	exit $$result
 
 torture-hosts: prepare
-	QUORATE_ROUNDS=$(ROUNDS) $(nextest) $(programs) --profile torture --run-ignored all -E 'binary(hosts)'
+	$(call stories_beyond_ci,hosts)
 
-# With `--stress-count`, nextest 0.9.132 exits with the result of the last repeat, which hides earlier failures.
 torture-scenarios: prepare
-	@[ "$(REPEATS)" -ge 1 ] 2>/dev/null || { echo "error: REPEATS has to be a number, 1 or more" >&2; exit 2; }
-	@result=0; for repeat in $$(seq $(REPEATS)); do echo "repeat $$repeat of $(REPEATS)"; \
-		$(nextest) $(programs) --profile torture --run-ignored all -E 'binary(scenarios)' || result=1; \
-	done; exit $$result
+	$(call stories_beyond_ci,scenarios)
 
 upgrade: prepare
 	@sh scripts/list-skips.sh sh scripts/upgrade.sh $(FORMER) $(TOO_OLD)
-
-remedies: prepare
-	@PLATFORMS="$(PLATFORMS)" sh scripts/list-skips.sh sh scripts/remedies.sh $(FORMER) $(firstword $(TOO_OLD))
 
 deny: prepare-build
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny
@@ -237,6 +238,30 @@ deny: prepare-build
 fuzz:
 	@sh scripts/prepare.sh fuzz
 	@sh scripts/fuzz.sh $(SECONDS) $(TARGETS)
+
+# What no check runs, because it repeats tests or measures.
+
+soak:
+	@sh scripts/list-skips.sh $(MAKE) --keep-going repeats new-seeds fuzz e2e-testbed QUORATE_E2E_ENGINE=etcd
+
+# With `--stress-count`, nextest 0.9.132 exits with the result of the last repeat, which hides earlier failures.
+repeats: prepare
+	@[ "$(REPEATS)" -ge 1 ] 2>/dev/null || { echo "error: REPEATS has to be a number, 1 or more" >&2; exit 2; }
+	@result=0; for repeat in $$(seq $(REPEATS)); do echo "repeat $$repeat of $(REPEATS)"; \
+		$(slow_tests) --run-ignored all -E 'binary(scenarios)' || result=1; \
+	done; exit $$result
+
+remedies: prepare
+	@PLATFORMS="$(PLATFORMS)" sh scripts/list-skips.sh sh scripts/remedies.sh $(FORMER) $(firstword $(TOO_OLD))
+
+bench-kube:
+	@exec sh scripts/bench-kube.sh $(ARGS)
+
+measure: prepare
+	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
+	RUSTFLAGS="$${RUSTFLAGS:-}" $(named_tests) --release --test hosts --test scenarios -- --ignored --nocapture figures::
+	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
+	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh many::ten_clusters
 
 mutants: prepare
 	@sh scripts/mutants.sh

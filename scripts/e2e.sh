@@ -2,9 +2,10 @@
 # Makes the images and runs the end-to-end tests of the operator, in the Kubernetes that
 # scripts/with-kind.sh or scripts/e2e-testbed.sh has started.
 #
-# Arguments are passed to the tests. Without arguments all tests run, and then the operator's calls in
-# the API server's audit log are compared with its permissions. With --few-images as the first
-# argument, no S3 server, cert-manager or upstream etcd is built, unless a variable asks for etcd.
+# Arguments are passed to the tests. Without arguments, or with --skip as the first, all other tests run, and
+# then the operator's calls in the API server's audit log are compared with its permissions. With --few-images as the first
+# argument, there is no second image of this build, no S3 server, no cert-manager, and an upstream etcd only if a
+# variable asks for it.
 #
 #     QUORATE_E2E_ARCHIVES         archives of images to use instead of making them, separated by colons
 #     QUORATE_E2E_ENGINE=etcd      the clusters run an upstream etcd
@@ -39,7 +40,8 @@ add_image() {
 }
 
 if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
-    images="quorate:dev quorate:next quorate-e2e-writer:dev"
+    images="quorate:dev quorate-e2e-writer:dev"
+    [ -n "$few_images" ] || add_image QUORATE_E2E_NEXT quorate:next
     [ -z "${QUORATE_FORMER:-}" ] || add_image QUORATE_E2E_FORMER quorate:former
     [ -z "${QUORATE_TOO_OLD:-}" ] || add_image QUORATE_E2E_TOO_OLD quorate:too-old
     [ -n "$few_images" ] || add_image QUORATE_E2E_S3 versitygw:e2e
@@ -63,4 +65,4 @@ fi
 
 e2e() { sh scripts/cargo-test.sh --test e2e -- --nocapture --test-threads="${QUORATE_E2E_THREADS:-1}" "$@"; }
 e2e "$@"
-if [ $# = 0 ]; then e2e --ignored nothing_was_refused; fi
+if [ "${1:---skip}" = --skip ]; then e2e --ignored nothing_was_refused; fi

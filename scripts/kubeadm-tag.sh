@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints the tag of the image for kubeadm, such as 3.7.3-quorate.0.5.0.
+# Prints the tag of the image for kubeadm, such as 3.7.3-quorate.0.6.0.
 #
 # kubeadm reads the tag as etcd's semantic version, and skips an upgrade to a lower one. So it begins
 # with the version that the engine reports, and ends with Quorate's own.

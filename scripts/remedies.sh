@@ -2,6 +2,9 @@
 # Runs the tests that the tables in tests/remedies/ name, whether they are ignored or not, and fails
 # unless they have followed the remedy of each row: remedies.sh FORMER-COMMIT TOO-OLD-COMMIT
 #
+# The release check runs these tests in its other parts, and only has their lists of followed rows
+# compared with the tables: remedies.sh --check LIST...
+#
 #     PLATFORMS                          the tables to check [machine hosts kubernetes external]
 #     QUORATE_FORMER, QUORATE_TOO_OLD    the programs of these commits, to use instead of building them
 set -eu
@@ -24,6 +27,22 @@ for platform in ${PLATFORMS:-machine hosts kubernetes external}; do
 done
 sort -u -o "$work/rows" "$work/rows"
 
+check() {
+    sort -u "$@" | comm -23 "$work/rows" - >"$work/missed"
+    if [ -s "$work/missed" ]; then
+        echo "remedies: error: no test has followed these rows to the end of their problem:" >&2
+        sed 's/^/  /' "$work/missed" >&2
+        exit 1
+    fi
+    echo "remedies: all $(wc -l <"$work/rows") rows were followed"
+}
+
+if [ "$1" = --check ]; then
+    shift
+    check "$@"
+    exit
+fi
+
 if grep -Eq 'former_release|too_old_release' "$work/rows"; then
     QUORATE_FORMER=${QUORATE_FORMER:-$(sh scripts/build-former.sh "$1")}
     QUORATE_TOO_OLD=${QUORATE_TOO_OLD:-$(sh scripts/build-former.sh "$2")}
@@ -41,18 +60,12 @@ for program in $programs; do
         # shellcheck disable=SC2086 # The variable is a list of arguments.
         sh scripts/e2e-testbed.sh --include-ignored $tests || result=1
     else
-        # A test in a folder stands for that whole folder, which `make torture` leaves out. One that
-        # runs on both engines has the engine after its name.
+        # A test in a folder stands for that whole folder. One that runs on both engines has the engine
+        # after its name.
         names=$(echo "$tests" | sed 's/::.*::.*//' | sort -u | paste -s -d '|')
         cargo nextest run --locked --test "$program" --run-ignored all -E "test(/^($names)(::|\$)/)" || result=1
     fi
 done
 
-sort -u "$QUORATE_FOLLOWED" | comm -23 "$work/rows" - >"$work/missed"
-if [ -s "$work/missed" ]; then
-    echo "remedies: error: no test has followed these rows to the end of their problem:" >&2
-    sed 's/^/  /' "$work/missed" >&2
-    exit 1
-fi
-echo "remedies: all $(wc -l <"$work/rows") rows were followed"
+check "$QUORATE_FOLLOWED"
 exit "$result"

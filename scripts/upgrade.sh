@@ -35,4 +35,5 @@ for commit; do
     if git merge-base --is-ancestor 49cc1bd "$commit"; then
         sh scripts/cargo-test.sh --test hosts -- --ignored too_old_release
     fi
+    sh scripts/e2e-testbed.sh --if-possible --ignored too_old_release
 done

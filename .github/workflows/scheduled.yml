@@ -46,10 +46,10 @@ jobs:
       env:
         OWN_RUNNER: ${{ vars.RELEASE_CHECK_RUNNER }}
       run: |
-        parts=$(sed -n 's/^all="\(.*\)"$/\1/p' scripts/release-check.sh | tr ' ' '\n' | grep .)
+        parts=$(sh scripts/release-check.sh --list)
         if [ -z "$OWN_RUNNER" ]; then
-          echo "::warning::deep-walk and measure are left out, and the e2e runs on kind; see RELEASE_CHECK_RUNNER"
-          parts=$(grep -vxE 'deep-walk|measure|e2e-.*' <<<"$parts")
+          echo "::warning::deep-walk is left out, and the e2e runs on kind; see RELEASE_CHECK_RUNNER"
+          parts=$(grep -vxE 'deep-walk|e2e-.*' <<<"$parts")
         fi
         echo "parts=$(jq --raw-input . <<<"$parts" | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
 
