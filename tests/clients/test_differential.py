@@ -25,4 +25,7 @@ def test_quorate_agrees_with(release):
 
     # etcd 3.6 has dropped the v2 API, so that test is left to `make verify`.
     command += ["--skip", "keys_of_the_v2_api"]
-    subprocess.run(command, env=os.environ | programs | {"SYNC_STEP": "1"}, check=True)
+    # The slow tests count here too, but not those that need other servers or a machine of their own.
+    command += ["--include-ignored", "--skip", "stores::", "--skip", "a_long_outage", "--skip", "overtakes_the_watch"]
+    thorough = {"SEED": "1", "ROUNDS": "3", "SYNC_STEP": "1"}
+    subprocess.run(command, env=os.environ | programs | thorough, check=True)

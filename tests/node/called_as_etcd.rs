@@ -145,6 +145,7 @@ fn it_warns_of_a_full_quota_and_ends_the_alarm_of_kubernetes_unless_that_is_turn
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn the_alarm_of_a_lost_member_is_ended_by_the_leader_and_that_of_a_running_one_is_not() {
     let cluster = Cluster::of(Engine::Embedded, 3);
     let [full, other, _] = &cluster.nodes[..] else { panic!("three nodes") };

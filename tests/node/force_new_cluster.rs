@@ -10,10 +10,10 @@ use rustix::process::Signal;
 
 use super::support::{Cluster, Engine, Node, Start, eventually, on_both_engines};
 
-on_both_engines!(
-    a_survivor_keeps_its_writes_fences_the_others_and_grows_with_the_flag_still_set,
-    an_interrupted_switch_is_completed_by_the_next_start,
-);
+on_both_engines!(an_interrupted_switch_is_completed_by_the_next_start,);
+quorate_testkit::on_embedded_and_seldom_on_etcd![
+    a_survivor_keeps_its_writes_fences_the_others_and_grows_with_the_flag_still_set
+];
 
 fn forced(cluster: &Cluster, node: &Node) -> Start {
     cluster.start(node).set("ETCD_FORCE_NEW_CLUSTER", "true")

@@ -23,8 +23,10 @@ on_both_engines![
     founders_of_different_foundings_refuse_each_other_by_name,
     a_founder_whose_ports_are_taken_names_their_holder_and_is_not_stamped,
     without_a_founding_id_the_same_list_and_token_are_the_same_founding,
-    a_founder_killed_after_it_agreed_still_takes_its_part,
     founders_have_two_addresses_files_of_others_and_settings_that_have_to_be_corrected,
+];
+quorate_testkit::on_embedded_and_seldom_on_etcd![
+    a_founder_killed_after_it_agreed_still_takes_its_part
 ];
 
 /// Distributions keep etcd's config file in its data directory, members are reached by two

@@ -13,8 +13,10 @@ on_both_engines![
     a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason,
     data_of_a_living_member_is_never_set_aside,
     a_learner_whose_first_start_failed_starts_again_and_one_that_ran_does_not,
-    without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goes_first,
     one_member_grows_to_two_by_member_add_and_the_second_never_comes_back_without_its_data,
+];
+quorate_testkit::on_embedded_and_seldom_on_etcd![
+    without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goes_first
 ];
 
 fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine: Engine) {

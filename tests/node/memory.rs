@@ -189,6 +189,7 @@ async fn play(seed: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow, so the release check runs it"]
 async fn large_requests_watches_and_frozen_clients_stay_within_the_limit() {
     play(1).await;
 }

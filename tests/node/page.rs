@@ -16,9 +16,11 @@ use super::support::{
 };
 
 on_both_engines![
-    the_page_tells_every_phase_without_a_quorum_and_that_the_data_is_gone,
     a_state_port_that_is_taken_names_its_holder_and_nothing_is_touched,
     the_last_word_is_what_the_home_says_and_what_the_disk_holds,
+];
+quorate_testkit::on_embedded_and_seldom_on_etcd![
+    the_page_tells_every_phase_without_a_quorum_and_that_the_data_is_gone
 ];
 
 /// An HTTP answer: its status and its body; `None` if nobody listens.

@@ -15,9 +15,9 @@ use super::support::{
     Cluster, Engine, Node, QUORATE, Start, bare, eventually, on_both_engines, stop_all,
 };
 
-on_both_engines![
-    a_service_manager_hears_of_a_node_that_serves_lives_and_stops,
-    a_founder_that_waits_says_for_whom_and_its_health_pages_answer_meanwhile,
+on_both_engines![a_service_manager_hears_of_a_node_that_serves_lives_and_stops,];
+quorate_testkit::on_embedded_and_seldom_on_etcd![
+    a_founder_that_waits_says_for_whom_and_its_health_pages_answer_meanwhile
 ];
 
 /// A service manager that listens. It reads all the time, as systemd does, because the kernel may

@@ -244,6 +244,7 @@ fn a_request_of_more_than_ten_mib_is_read_again_and_reaches_every_member() {
 }
 
 #[test]
+#[ignore = "slow, so the release check runs it"]
 fn an_upstream_log_with_a_long_record_is_whole_even_where_that_etcd_cannot_read_it() {
     let cluster = Cluster::of(Engine::Etcd, 1);
     let node = &cluster.nodes[0];

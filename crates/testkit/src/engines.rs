@@ -29,6 +29,26 @@ macro_rules! on_both_engines {
     )+};
 }
 
+/// As [`on_both_engines`], but only the release check runs `NAME::etcd`. This is for a slow story
+/// about what a node does before it starts its engine.
+#[macro_export]
+macro_rules! on_embedded_and_seldom_on_etcd {
+    ($($story:ident),+ $(,)?) => {$(
+        mod $story {
+            #[test]
+            fn embedded() {
+                super::$story($crate::member::Engine::Embedded);
+            }
+
+            #[test]
+            #[ignore = "slow, so the release check runs it"]
+            fn etcd() {
+                super::$story($crate::member::Engine::Etcd);
+            }
+        }
+    )+};
+}
+
 /// Makes the test `NAME::embedded` of each function.
 #[macro_export]
 macro_rules! on_embedded {

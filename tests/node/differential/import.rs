@@ -25,11 +25,11 @@ use quorate_testkit::disks::power::Power;
 use quorate_testkit::disks::undo::{Loss, take_away};
 use quorate_testkit::files::{copy_dir, delete_dir, delete_dir_if_exists};
 use quorate_testkit::member::Engine::{Embedded, Etcd};
-use quorate_testkit::member::{Member, free_url, succeeded};
+use quorate_testkit::member::{Member, bare, free_url, succeeded};
 use quorate_testkit::small_disk::SmallDisk;
 use rustix::process::Signal;
 
-use super::variable;
+use super::{seeds, variable};
 
 const IMPORT: &[&str] = &["--import-etcd"];
 const LEASES: u64 = 6;
@@ -130,8 +130,13 @@ async fn write_randomly(member: &Member, mut chance: Chance, count: usize) -> i6
 fn successor(etcd: &Member) -> Member {
     let mut ours = Member::tuned(Embedded, &etcd.name);
     (ours.client, ours.peer) = (etcd.client.clone(), etcd.peer.clone());
-    copy_dir(&etcd.data(), &ours.data());
+    copy_without_zeros(&etcd.data(), &ours.data());
     ours
+}
+
+/// etcd reserves 128 MB for its log, which would take longer to write than all else in these tests.
+fn copy_without_zeros(from: &Path, to: &Path) {
+    succeeded(bare("cp").args(["-a", "--sparse=always"]).args([from, to]).output().unwrap());
 }
 
 /// An etcd that was killed before its database had all writes, and what it serves from that data.
@@ -149,7 +154,7 @@ async fn served_by_etcd(ours: &Member) -> Option<Content> {
     let mut etcd = Member::tuned(Etcd, &ours.name);
     (etcd.client, etcd.peer) = (ours.client.clone(), ours.peer.clone());
     // etcd changes what it starts from, and the import has to go on from the state that it left itself.
-    copy_dir(&ours.data(), &etcd.data());
+    copy_without_zeros(&ours.data(), &etcd.data());
     etcd.start(&[]);
     let any = || RangeRequest { key: "k".into(), ..RangeRequest::default() };
     etcd.wait_until(async || etcd.has_ended() || etcd.kv().range(any()).await.is_ok()).await;
@@ -180,9 +185,8 @@ fn assert_refused_untouched(ours: &Member, kind: ExitKind, reason: &str) {
 
 #[tokio::test]
 async fn after_random_kills_the_import_has_what_etcd_itself_recovers() {
-    let first = variable("SEED", 1);
     let etcd = Member::tuned(Etcd, "only").with_flags(&["--snapshot-count=150"]);
-    for seed in first..first + variable("ROUNDS", 3) {
+    for seed in seeds() {
         println!("SEED={seed}");
         let mut chance = Chance(seed);
         // With the longer interval, more writes are only in the log.
@@ -213,8 +217,8 @@ async fn after_random_kills_the_import_has_what_etcd_itself_recovers() {
 async fn after_a_former_member_has_left_or_was_forced_out_the_import_has_what_etcd_itself_recovers()
 {
     const LATE_COMMITS: &str = "--backend-batch-interval=1m";
-    let first = variable("SEED", 1);
-    for seed in first..first + variable("ROUNDS", 3) {
+
+    for seed in seeds() {
         println!("SEED={seed}");
         let (mut chance, is_forced) = (Chance(seed), seed % 3 != 0);
         let flags = ["--strict-reconfig-check=false", LATE_COMMITS];
@@ -279,7 +283,7 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
         );
     }
     // `make clients` tries every sync, which takes minutes.
-    for sync in (1..).step_by(variable("SYNC_STEP", 7).try_into().unwrap()) {
+    for sync in (1..).step_by(variable("SYNC_STEP", 19).try_into().unwrap()) {
         let mut ours = successor(&etcd).with_flags(IMPORT);
         let (disk, undo) = (ours.dir().join("disk"), ours.dir().join("undo"));
         for dir in [&disk, &undo] {

@@ -2,7 +2,7 @@
 //! replies is compared field by field, headers, codes and texts of refusals included.
 //!
 //! `ETCD`, `ETCDUTL` and `QUORATE_TEST_BINARY` name other programs than `etcd`, `etcdctl` and this
-//! build, as `make clients` does. `SEED` is the first seed (1), and `ROUNDS` the number of seeds (3),
+//! build, as `make clients` does. `SEED` is the first seed (2), and `ROUNDS` the number of seeds (2),
 //! each of which gets fresh servers. A failure prints the values that repeat its requests.
 //!
 //! What may differ is listed in `differences`, and only there. The IDs of cluster and member, the
@@ -101,6 +101,13 @@ fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |it| it.parse().unwrap())
 }
 
+/// By default one even and one odd seed, of which one is a multiple of three, because the tests of
+/// imports choose their cases by that.
+fn seeds() -> std::ops::Range<u64> {
+    let first = variable("SEED", 2);
+    first..first + variable("ROUNDS", 2)
+}
+
 fn runner(seed: u64) -> TestRunner {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
@@ -117,8 +124,7 @@ async fn every_reply_is_that_of_a_real_etcd() {
     }
     pair.level().await;
     let (version, mut asked, mut refused) = (pair.theirs.version, pair.asked, pair.refused);
-    let first = variable("SEED", 1);
-    for seed in first..first + variable("ROUNDS", 3) {
+    for seed in seeds() {
         let mut pair = Pair::start(format!("SEED={seed} ROUNDS=1")).await;
         let mut runner = runner(seed);
         for ask in corners::beginning() {

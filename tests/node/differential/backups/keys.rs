@@ -12,6 +12,7 @@ use super::faults::QUIET;
 use super::support::{Backups, etcdctl};
 
 #[tokio::test]
+#[ignore = "slow, so the release check runs it"]
 async fn a_lost_key_is_reported_and_so_are_the_fulls_that_its_successor_cannot_read() {
     let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     backups.replace_key();
@@ -28,6 +29,7 @@ async fn a_lost_key_is_reported_and_so_are_the_fulls_that_its_successor_cannot_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so the release check runs it"]
 async fn a_login_may_take_longer_than_other_calls() {
     let (mut live, backups) = (Member::tuned(Engine::Embedded, "only"), Backups::new());
     live.start(&["--bcrypt-cost=4"]).wait_ready().await;

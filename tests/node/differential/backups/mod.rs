@@ -67,6 +67,9 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     }
     backups.expect(&format!("export out.db --at={}", last + 1), 2, &format!("from 2 to {last}"));
     backups.expect("export out.db --at=2020-01-01T00:00:00+01:00", 2, "cannot be restored");
+    // Commands that write keys back would wait for a job that is away.
+    let job = backups.start(&live, &["--no-drill"]);
+    job.wait_for(1, last);
     for revision in [before, last] {
         etcdctl(&live, &format!("compact {revision} --physical"));
         backups.assert_equal_to(&live);
@@ -81,6 +84,7 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     let undone = backups.expect(&undo, 3, "Wrote 2 of 3");
     assert!(undone.contains("left out /app/a, because it has another value now"), "{undone}");
     backups.expect(&format!("{undo} --overwrite"), 0, "Wrote 1 of 3");
+    job.stop();
     let keys = read_all(&live, 0).await.1;
     assert!(keys.iter().map(|it| &it.value[..]).eq([&b"second"[..], b"\0\xff", b"held", b""]));
     assert_eq!(format!("{:016x}", keys[2].lease), lease);

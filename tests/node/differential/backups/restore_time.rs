@@ -8,6 +8,7 @@ use super::bucket::Bucket;
 use super::support::{KEEP_ONE, etcdctl, put};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so the release check runs it"]
 async fn many_changes_cause_a_full_that_expires_nothing_and_are_downloaded_once() {
     let (live, (bucket, backups, _)) =
         (Member::started(Engine::Embedded).await, Bucket::start(|_, _| None).await);

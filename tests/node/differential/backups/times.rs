@@ -10,6 +10,7 @@ use quorate_testkit::member::{Engine, Member};
 use super::support::{Backups, put};
 
 #[tokio::test]
+#[ignore = "slow, so the release check runs it"]
 async fn fulls_and_drills_go_on_after_the_clock_was_a_year_ahead() {
     let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let revision = put(&live, "a", "1").await;

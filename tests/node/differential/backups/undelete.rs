@@ -12,6 +12,7 @@ async fn a_deleted_prefix_returns_to_quorate() {
 }
 
 #[tokio::test]
+#[ignore = "slow, so the release check runs it"]
 async fn a_deleted_prefix_returns_to_etcd() {
     delete_and_undelete(Engine::Etcd).await;
 }
@@ -86,24 +87,15 @@ async fn delete_and_undelete(engine: Engine) {
 
     etcdctl(&live, "del /app/b");
     backups.expect(&format!("{undelete} --put"), 2, &format!("such as --at {before}"));
-    job.stop();
     etcdctl(&live, &format!("lease revoke {session}"));
     etcdctl(&live, "del --prefix /app/");
     backups.expect(&format!("get --prefix /app/ --at={before} --put {endpoints}"), 3, "4 of 6");
     let expected = ["/app/owner=changed", "/app/c\\n\\x1b=old", "/app/b=old", "/app/a=old"];
     assert_eq!(list_by_creation(&live).await, expected);
 
-    // The job is away, and the last deletion that it has stored is not the last one.
-    if engine == Engine::Embedded {
-        backups.expect(&format!("{undelete} --put"), 2, "because the backups are behind");
-        let latest = format!("get --prefix /app/ --put {endpoints}");
-        backups.expect(&latest, 2, "because the backups are behind");
-        let preview =
-            backups.expect(&format!("{undelete} --at={before}"), 0, "check the backup job");
-        assert!(preview.contains("timeline 1 reach up to revision "), "{preview}");
-    }
-
-    // The job has missed these changes, so it begins a new timeline.
+    // The job misses these changes, so it begins a new timeline.
+    job.stop();
+    put(&live, "/other", "missed").await;
     let last = put(&live, "/other", "new").await;
     etcdctl(&live, &format!("compact {last}"));
     let job = backups.start(&live, &["--no-drill"]);
@@ -128,6 +120,35 @@ async fn delete_and_undelete(engine: Engine) {
     backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
     backups.expect(&format!("{get} --user=app:secret"), 1, "all rights; name a --user");
     backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
+}
+
+#[tokio::test]
+#[ignore = "slow, so the release check runs it"]
+async fn while_the_job_is_away_only_a_named_revision_is_written_back() {
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
+    let job = backups.start(&live, &["--no-drill"]);
+    job.wait_for(1, 1);
+    let before = put(&live, "/app/a", "old").await;
+    etcdctl(&live, "del /app/a");
+    put(&live, "/app/a", "newer").await;
+    job.stop();
+
+    // The last deletion that the job has stored is not the last one.
+    etcdctl(&live, "del /app/a");
+    let selection = format!("--prefix=/app/ --endpoints={}", live.client);
+    for command in ["undelete", "get"] {
+        backups.expect(
+            &format!("{command} {selection} --put"),
+            2,
+            "because the backups are behind",
+        );
+    }
+
+    let preview = format!("undelete {selection} --at={before}");
+    let preview = backups.expect(&preview, 0, "check the backup job");
+    assert!(preview.contains("timeline 1 reach up to revision "), "{preview}");
+    backups.expect(&format!("get {selection} --at={before} --put"), 0, "Wrote 1 of 1");
+    assert_eq!(list_by_creation(&live).await, ["/app/a=old"]);
 }
 
 /// The user app could write the first key, but not the others.

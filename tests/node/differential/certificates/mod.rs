@@ -42,6 +42,7 @@ const HOSTS: &str = "
     the common name | refused | LEAF subject:/CN=etcd-0.etcd";
 
 #[tokio::test]
+#[ignore = "slow, so the release check runs it"]
 async fn both_accept_the_same_chains_and_quorate_says_why_it_refuses_one() {
     compare(include_str!("chains.txt"), "--client-cert-auth").await;
 }
