@@ -55,7 +55,7 @@ up: prepare-build ## The same with the optimised build
 	@exec $(OUT)/release/quorate up $(ARGS)
 
 test: prepare ## Unit and integration tests, and one real story of each feature
-	@sh scripts/list-skips.sh $(stages) build-tests short-tests
+	@sh scripts/list-skips.sh $(MAKE) build-tests short-tests
 
 check: prepare ## For every commit: the lints, and the tests that start no cluster
 	@sh scripts/list-skips.sh $(MAKE) lint quick-test

@@ -2,8 +2,7 @@
 # Runs two commands at the same time: beside.sh BACKGROUND COMMAND [ARGUMENT...]
 #
 # BACKGROUND runs at the lowest priority, so that it only uses processor time that COMMAND leaves
-# over. Its output is printed at the end. The script fails at once if COMMAND fails, and at the end
-# if BACKGROUND has failed.
+# over. Its output is printed at the end. The script fails once both have ended, if either has failed.
 set -eu
 log=$(mktemp)
 quietly=$1
@@ -16,8 +15,8 @@ pid=$!
 trap 'kill "$pid" 2>/dev/null || true; wait "$pid" 2>/dev/null || true; rm -f "$log"' EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
-"$@"
 result=0
+"$@" || result=$?
 wait "$pid" || result=$?
 cat "$log"
 exit "$result"
