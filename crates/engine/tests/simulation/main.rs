@@ -42,8 +42,8 @@ use quorate_engine::limits::Limit;
 use quorate_engine::platform::InjectedBug;
 use run::{Flaw, Outcome, Plan, run};
 
-/// Runs of `make verify`; `make simulate SEEDS=n` asks for more.
-const SEEDS: u64 = 500;
+/// Runs of `make verify`. The release check adds 1,000, and `make simulate SEEDS=n` asks for any number.
+const SEEDS: u64 = 250;
 /// Seeds within which each flaw has to be found.
 const FOUND_WITHIN: u64 = 400;
 
