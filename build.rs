@@ -21,7 +21,8 @@ fn checked_out_commit() -> Option<String> {
     let branch = rev_parse(&["--symbolic-full-name", "HEAD"])?;
     for name in ["HEAD", "logs/HEAD", &branch] {
         // Cargo counts a missing file as changed, and would build the program every time.
-        if let Some(file) = rev_parse(&["--git-path", name]).filter(|file| Path::new(file).exists()) {
+        if let Some(file) = rev_parse(&["--git-path", name]).filter(|file| Path::new(file).exists())
+        {
             println!("cargo::rerun-if-changed={file}");
         }
     }

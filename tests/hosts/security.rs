@@ -250,7 +250,7 @@ fn members_of_another_user_are_kept_renewed_and_replaced(engine: Engine) {
 
         // Each host has this setting in its own network namespace.
         let open_ports_from = |port| {
-            third.shell(&format!("echo {port} >/proc/sys/net/ipv4/ip_unprivileged_port_start"))
+            third.shell(&format!("echo {port} >/proc/sys/net/ipv4/ip_unprivileged_port_start"));
         };
         let node = third.node();
         open_ports_from(3000);

@@ -102,7 +102,7 @@ fn the_check_fails_until_some_part_has_followed_each_remedy() {
     assert!(missed.printed.contains(ROW), "{}", missed.printed);
 
     checkout.write("tests/scenarios/story.rs", "");
-    let followed = check(&checkout, &format!(r#"DURING='echo {ROW} >>$QUORATE_FOLLOWED'"#), parts);
+    let followed = check(&checkout, &format!("DURING='echo {ROW} >>$QUORATE_FOLLOWED'"), parts);
     assert_eq!(followed.code, Some(0), "{}", followed.printed);
 }
 
@@ -116,10 +116,10 @@ fn the_table_names_only_files_groups_and_targets_that_exist() {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
             ["command", target, ..] => {
-                assert!(makefile.contains(&format!("\n{target}:")), "{line}")
+                assert!(makefile.contains(&format!("\n{target}:")), "{line}");
             }
             ["groups", groups @ ..] => {
-                assert!(groups.iter().all(|group| names.contains(group)), "{line}")
+                assert!(groups.iter().all(|group| names.contains(group)), "{line}");
             }
             ["files", patterns @ ..] => assert_files_exist(patterns),
             ["variables", _, ..] | ["only-computes" | "follows-remedies"] | ["#", ..] => {}
