@@ -315,6 +315,20 @@ async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_f
     listing_job.wait_until(|state| state.ready);
 }
 
+#[tokio::test]
+#[ignore = "slow, so the release check runs it"]
+async fn a_job_that_has_replaced_a_lost_object_notices_the_next_loss_too() {
+    let (_live, backups, job, state) = with_one_segment().await;
+    let segment = backups.objects(&state, "log").remove(0);
+    let content = fs::read(&segment).unwrap();
+    fs::remove_file(&segment).unwrap();
+    assert_replaced(&backups, &job, "the segment after revision 1 was deleted");
+
+    fs::write(&segment, content).unwrap();
+    fs::remove_file(&backups.objects(&state, "full")[1]).unwrap();
+    assert_replaced(&backups, &job, "the full backup of revision 2 was deleted");
+}
+
 /// A full is decoded while its parts arrive, so the decoder meets damage before the checksum does.
 #[tokio::test]
 async fn a_full_of_several_parts_is_read_in_order_and_damage_in_any_of_them_is_named() {
