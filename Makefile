@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build prepare-lint lint fix quick-test build-tests short-tests new-seeds long-tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm ansible e2e-testbed e2e-rest e2e-etcd soak repeats bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade remedies deny fuzz mutants
+.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build prepare-lint lint fix quick-test build-tests short-tests new-seeds long-tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm ansible e2e-testbed e2e-rest e2e-etcd soak repeats bench-kube measure torture deep-walk torture-nodes torture-hosts torture-scenarios upgrade remedies deny fuzz mutants
 
 # Where cargo puts the binary.
 OUT = $(or $(CARGO_TARGET_DIR),target)
@@ -67,7 +67,7 @@ verify: prepare prepare-lint ## All that CI runs; changes no tracked file
 	@sh scripts/list-skips.sh sh scripts/unchanged.sh \
 		sh scripts/beside.sh "$(stages) lint simulate walk" $(stages) test smoke long-tests
 
-release-check: prepare ## Each test once, for hours. It resumes; PARTS="..." for some parts
+release-check: prepare ## Each test once, for hours. It resumes; PARTS="..." runs some parts, PARTS=--status none
 	@MAKE="$(MAKE)" sh scripts/list-skips.sh sh scripts/release-check.sh $(PARTS)
 
 e2e: ## Test the operator in a kind cluster of its own. Needs kind, kubectl, Helm 4 and Go
@@ -138,7 +138,7 @@ short-tests: prepare
 
 # etcd gets only the stories in which the engine matters: its process, its data, its alarms and its
 # versions. `torture-scenarios` and `torture-hosts` repeat the others on it.
-about_etcd = ^(adoption|compaction)::|^alarms::(a_leader_whose|unused_space)|::an_etcd_|_wrapper|_by_its_lock|::optional_certificates|a_running_member_whose_data_dir_is_deleted
+about_etcd = ^(adoption|compaction)::|^alarms::(a_leader_whose|unused_space)|::an_etcd_|::an_upgrade_waits_for_a_full_|::the_v2_api_is_off_|_wrapper|_by_its_lock|::optional_certificates|a_running_member_whose_data_dir_is_deleted
 repeated_on_etcd = (binary(hosts) + binary(scenarios)) & test(/::etcd$$/) - test(/$(about_etcd)/)
 
 long-tests: prepare
@@ -209,7 +209,10 @@ e2e-etcd: prepare-build
 		remedies::data:: remedies::outages:: reports:: restarts:: rolling::an_option_and_an_image stalls:: tls::
 
 torture:
-	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios
+	@sh scripts/list-skips.sh $(MAKE) --keep-going torture-nodes torture-hosts torture-scenarios deep-walk
+
+deep-walk:
+	@$(MAKE) walk QUORATE_WALK=deep
 
 slow_tests = QUORATE_ROUNDS=$(ROUNDS) $(nextest) $(programs) --profile torture
 

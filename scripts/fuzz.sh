@@ -50,8 +50,8 @@ for target; do
     tail -n 60 "$log" >&2
     input=$(sed -n 's|.*Test unit written to .*\(fuzz/artifacts/.*\)|\1|p' "$log" | tail -n 1)
     if [ -n "$input" ]; then
-        echo "fuzz: $target: the input is $input; to repeat it:" >&2
-        echo "    $programs/$target $input" >&2
+        echo "fuzz: $target: the input is $PWD/$input; to repeat it:" >&2
+        echo "    $programs/$target $PWD/$input" >&2
     else
         echo "fuzz: $target did not run to its end, and left no input" >&2
     fi

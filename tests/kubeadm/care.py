@@ -117,7 +117,7 @@ def create(directory, archive, s3_archive):
 
 
 def install(directory):
-    secrets, chart = guide("With Helm", "care.md")[:2]
+    secrets, chart = guide("With Helm", "docs/care.md")[:2]
     secrets = secrets.replace("KEY_ID=...", "KEY_ID=id").replace("ACCESS_KEY=...", "ACCESS_KEY=right")
     shell(f"cd {directory}\n{secrets}")
 

@@ -57,9 +57,9 @@ def wait_for(what, find, seconds=400):
     raise Failed(f"waited {seconds} s in vain for {what}: {found}")
 
 
-def guide(heading, page="move.md"):
+def guide(heading, page="docs/move.md"):
     """The code blocks of a section."""
-    section = re.split(r"\n##+ ", (ROOT / "docs" / page).read_text().split(f"# {heading}\n")[1])[0]
+    section = re.split(r"\n##+ ", (ROOT / page).read_text().split(f"# {heading}\n")[1])[0]
     return [textwrap.dedent(block).strip() for block in re.findall(r"```sh\n(.*?)```", section, re.S)]
 
 

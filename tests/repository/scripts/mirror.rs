@@ -1,20 +1,17 @@
 //! In the copy that CI builds, a file gets a new time if and only if its content has changed.
 
-use std::fs;
-
 use super::Checkout;
 
-const MIRROR: &str = r#"sh scripts/mirror.sh "$OUTSIDE/mirror""#;
+const COPY: &str = "$OUTSIDE/target/mirror/source";
 
-/// The files that cargo would take for changed since the last call of this.
+/// Updates the copy, and returns the files that cargo would take for changed.
 fn mirror_and_list_new_files(checkout: &Checkout) -> Vec<String> {
-    let script = format!(
-        r#"touch "$OUTSIDE/built"
+    let script = r#"touch "$OUTSIDE/built"
         until touch "$OUTSIDE/now" && [ "$OUTSIDE/now" -nt "$OUTSIDE/built" ]; do :; done
-        {MIRROR}
-        cd "$OUTSIDE/mirror" && find src -type f -newer ../built | sort"#
-    );
-    checkout.succeed(&script).lines().map(str::to_owned).collect()
+        . scripts/mirror.sh
+        find src -type f -newer "$OUTSIDE/built" | sort"#;
+
+    checkout.succeed(script).lines().map(str::to_owned).collect()
 }
 
 #[test]
@@ -34,8 +31,13 @@ fn only_a_change_of_content_makes_a_file_new() {
         checkout.succeed("touch --date=2001-01-01 src/a.rs");
 
         assert_eq!(mirror_and_list_new_files(&checkout), ["src/a.rs"]);
-        assert_eq!(fs::read_to_string(checkout.outside("mirror/src/a.rs")).expect("a copy"), text);
+        assert_eq!(checkout.succeed(&format!(r#"cat "{COPY}/src/a.rs""#)), text);
     }
+
+    // Only the time of its target would count.
+    let (code, printed) = checkout.run("ln -s a.rs src/link.rs && . scripts/mirror.sh");
+    assert_eq!(code, Some(2), "{printed}");
+    assert!(printed.contains("src/link.rs"), "{printed}");
 }
 
 #[test]
@@ -43,24 +45,27 @@ fn nothing_of_an_earlier_run_stays_in_the_copy() {
     let checkout = Checkout::with_copies_of(&["scripts/mirror.sh", ".gitignore"]);
     checkout.write("src/a.rs", "one");
     checkout.write("src/deleted.rs", "one");
-    checkout.succeed(MIRROR);
+    checkout.succeed("touch tracked.log && git add --force . && . scripts/mirror.sh");
 
-    checkout.succeed(
-        r#"rm src/deleted.rs && cd "$OUTSIDE/mirror"
-        echo damage >src/a.rs && mkdir .quorate && touch .quorate/ignored litter .git/index.lock"#,
-    );
+    checkout.succeed(&format!(
+        r#"rm src/deleted.rs && cd "{COPY}"
+        echo damage >src/a.rs && touch ignored.log litter .git/index.lock .git/refs/heads/main.lock"#
+    ));
 
     assert_eq!(mirror_and_list_new_files(&checkout), ["src/a.rs"]);
-    checkout.succeed(r#"diff --recursive --exclude=.git . "$OUTSIDE/mirror""#);
+    checkout.succeed(&format!(r#"diff --recursive --exclude=.git . "{COPY}""#));
 }
 
 #[test]
-fn a_directory_with_other_files_is_refused_and_keeps_them() {
+fn in_a_hook_of_git_the_checkout_keeps_its_index_and_others_wait_for_the_copy() {
     let checkout = Checkout::with_copies_of(&["scripts/mirror.sh"]);
-    checkout.succeed(r#"mkdir "$OUTSIDE/mirror" && touch "$OUTSIDE/mirror/work""#);
+    checkout.write("untracked", "one");
 
-    let (code, printed) = checkout.run(MIRROR);
+    checkout.succeed(
+        r#"export GIT_INDEX_FILE="$PWD/.git/index"
+        . scripts/mirror.sh
+        ! flock --nonblock ../lock true"#,
+    );
 
-    assert_eq!(code, Some(2), "{printed}");
-    assert_eq!(checkout.succeed(r#"ls -A "$OUTSIDE/mirror""#), "work\n");
+    assert_eq!(checkout.succeed("git status --short"), "?? untracked\n");
 }

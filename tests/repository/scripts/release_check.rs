@@ -15,6 +15,7 @@ fn checkout() -> Checkout {
     let checkout = Checkout::with_copies_of(&[
         TABLE,
         "scripts/beside.sh",
+        "scripts/mirror.sh",
         "scripts/release-check.sh",
         "scripts/remedies.sh",
     ]);
@@ -48,7 +49,7 @@ fn check(checkout: &Checkout, variables: &str, parts: &str) -> Run {
 
 #[test]
 fn an_edit_repeats_only_the_parts_that_depend_on_it() {
-    const ALL: &str = "torture-nodes torture-scenarios verify walk";
+    const ALL: &str = "deep-walk torture-nodes torture-scenarios verify";
     let checkout = checkout();
     let repeated_after = |edit: &str| {
         checkout.succeed(edit);
@@ -60,7 +61,10 @@ fn an_edit_repeats_only_the_parts_that_depend_on_it() {
 
     assert_eq!(repeated_after(":"), ALL);
     assert_eq!(repeated_after("git add --all && touch docs/*"), "");
-    assert_eq!(repeated_after(&format!("sed -i s/Prose/Words/ {PAGE}")), "verify");
+    assert_eq!(
+        repeated_after(&format!("sed -i s/Prose/Words/ {PAGE} && echo '## More' >>{PAGE}")),
+        "verify"
+    );
     assert_eq!(repeated_after(&format!("sed -i s/up/down/ {PAGE}")), "torture-scenarios verify");
     assert_eq!(repeated_after(&create("tests/remedies/README.md")), "verify");
     assert_eq!(repeated_after(&create("tests/torture/new.rs")), "torture-nodes verify");
@@ -68,13 +72,17 @@ fn an_edit_repeats_only_the_parts_that_depend_on_it() {
     assert_eq!(repeated_after(&create("crates/plan/src/new.rs")), ALL);
     assert_eq!(repeated_after(&create("unknown/file")), ALL);
     assert_eq!(repeated_after("rm unknown/file"), ALL);
+    assert_eq!(repeated_after("chmod +x tests/torture/new.rs"), "torture-nodes verify");
 
     let with_more_rounds = check(&checkout, "ROUNDS=200", "torture-nodes torture-scenarios");
     assert_eq!(with_more_rounds.targets, "torture-nodes");
+    for variable in ["TOO_OLD='a b'", "TOO_OLD='a c'", "TOO_OLD='a c' ETCD=another"] {
+        assert_eq!(check(&checkout, variable, "upgrade").targets, "upgrade", "{variable}");
+    }
 }
 
 #[test]
-fn a_part_that_fails_is_interrupted_or_sees_an_edit_has_not_passed() {
+fn a_part_has_passed_only_with_the_files_that_it_has_tested_to_its_end() {
     let checkout = checkout();
 
     let failed = check(&checkout, r#"DURING='[ "$1" != deny ]'"#, "deny fuzz");
@@ -84,18 +92,24 @@ fn a_part_that_fails_is_interrupted_or_sees_an_edit_has_not_passed() {
     assert_ne!(interrupted.code, Some(0), "{}", interrupted.printed);
     assert_eq!(interrupted.targets, "deny");
 
-    let edited = check(&checkout, "DURING='echo new >deny.toml'", "deny fuzz");
+    // The part succeeds only if the edit does not reach it.
+    let edit = "DURING='echo new >$OUTSIDE/checkout/deny.toml; [ ! -e deny.toml ]'";
+    let edited = check(&checkout, edit, "deny fuzz");
     assert_eq!((edited.code, edited.targets.as_str()), (Some(1), "deny"));
     assert!(edited.printed.contains("because deny.toml has changed"), "{}", edited.printed);
 
-    let resumed = check(&checkout, "", "deny fuzz");
-    assert_eq!((resumed.code, resumed.targets.as_str()), (Some(0), "deny"));
+    checkout.succeed("rm deny.toml");
+    let taken_back = check(&checkout, "", "deny fuzz");
+    assert_eq!((taken_back.code, taken_back.targets.as_str()), (Some(0), ""));
+
+    let status = check(&checkout, "", "--status");
+    assert_eq!((status.code, status.targets.as_str()), (Some(1), ""));
 }
 
 #[test]
 fn the_check_fails_until_some_part_has_followed_each_remedy() {
     let checkout = checkout();
-    let parts = "verify torture-hosts torture-scenarios upgrade e2e-embedded";
+    let parts = "verify torture-hosts torture-scenarios upgrade e2e-rest";
 
     let missed = check(&checkout, "", parts);
     assert_eq!(missed.code, Some(1), "{}", missed.printed);
@@ -122,7 +136,9 @@ fn the_table_names_only_files_groups_and_targets_that_exist() {
                 assert!(groups.iter().all(|group| names.contains(group)), "{line}");
             }
             ["files", patterns @ ..] => assert_files_exist(patterns),
-            ["variables", _, ..] | ["only-computes" | "follows-remedies"] | ["#", ..] => {}
+            ["variables" | "skips-without", _, ..]
+            | ["only-computes" | "follows-remedies"]
+            | ["#", ..] => {}
             _ => panic!("{TABLE} has an unknown line: {line}"),
         }
     }
