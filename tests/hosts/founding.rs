@@ -35,6 +35,8 @@ fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile(engine: Engine)
     in_lab(engine, |lab| {
         lab.shorten_delays();
         let [first, second, late] = lab.three();
+        // It has no agent yet. If it were off, each `status` would wait some seconds for it.
+        late.power_on();
         for host in [second, first] {
             host.install(&lab.yaml());
         }

@@ -204,6 +204,8 @@ fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have(engine: Engine) {
             |flags: &[&str]| emptied.quorate(&[&["recover", "--from-backup"], flags].concat());
         is_refused(&from_backup(&["-y"]), "nothing to recover");
         lost.power_off();
+        // It comes back without an agent. If it stayed off, each command would wait some seconds for it.
+        lost.power_on();
         emptied.install(&file);
 
         let lost_flag = format!("--lost={}", lost.name);
