@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 2324ecd346790dccf6dd7c7c98099f6c79b2a1e93fb584391ac77407f590336e
-# content: sha256 65d98097f648f9094f231c2ed7caace6d015b1c1af5385ae1039a6dcf0ca8947
+# inputs: sha256 a1e2f353cbb1922487349e253d3dc80e94415f0500c65800d9c950071640cb57
+# content: sha256 d3ecdf92f9ebc4bafce5c97ccd61a8b23db257e6227b5240c25be258eab5b157
 apiVersion: v1
 kind: Namespace
 metadata:
