@@ -59,6 +59,9 @@ fn the_file_that_a_defragmentation_leaves_is_synced() {
     node.ask(&["put", "key", "value"]);
     assert!(!is_synced());
 
-    node.ask(&["defrag"]);
-    eventually("the directory to be synced", || is_synced().then_some(()));
+    // The first file that the node sees is synced without a word, and that may already be a new one.
+    eventually("the directory to be synced", || {
+        node.ask(&["defrag"]);
+        is_synced().then_some(())
+    });
 }
