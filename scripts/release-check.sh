@@ -71,7 +71,8 @@ inputs() {
     whole_pages=$(echo "$own" | grep '\.md$') || true
     unnamed=$(awk '/^ / && $1 == "files" { for (i = 2; i <= NF; i++) if ($i != ".") print ":!" $i }' $table)
     {
-        list_files $own ':!*.md'
+        # Git 2.39 misapplies an excluding pattern if all others begin with the same folder.
+        list_files $own | grep -v '\.md$' || true
         list_files . $unnamed
         [ -z "$whole_pages" ] || list_files $whole_pages
     } | file_inputs

@@ -62,11 +62,12 @@ fn an_edit_repeats_only_the_parts_that_depend_on_it() {
     assert_eq!(repeated_after(":"), ALL);
     assert_eq!(repeated_after("git add --all && touch docs/*"), "");
     assert_eq!(
-        repeated_after(&format!("sed -i s/Prose/Words/ {PAGE} && echo '## More' >>{PAGE}")),
+        repeated_after(&format!(
+            "sed -i s/Prose/Words/ {PAGE} && echo '## More' | tee -a {PAGE} tests/remedies/README.md"
+        )),
         "verify"
     );
     assert_eq!(repeated_after(&format!("sed -i s/up/down/ {PAGE}")), "torture-scenarios verify");
-    assert_eq!(repeated_after(&create("tests/remedies/README.md")), "verify");
     assert_eq!(repeated_after(&create("tests/torture/new.rs")), "torture-nodes verify");
     assert_eq!(repeated_after(&create("src/new.rs")), "torture-nodes torture-scenarios verify");
     assert_eq!(repeated_after(&create("crates/plan/src/new.rs")), ALL);
