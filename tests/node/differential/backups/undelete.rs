@@ -135,7 +135,7 @@ async fn while_the_job_is_away_only_a_named_revision_is_written_back() {
 
     // The last deletion that the job has stored is not the last one.
     etcdctl(&live, "del /app/a");
-    let selection = format!("--prefix=/app/ --endpoints={}", live.client);
+    let selection = format!("--prefix /app/ --endpoints={}", live.client);
     for command in ["undelete", "get"] {
         backups.expect(
             &format!("{command} {selection} --put"),
