@@ -256,7 +256,7 @@ fn members_of_another_user_are_kept_renewed_and_replaced(engine: Engine) {
         open_ports_from(3000);
         third.set_member_user("nobody");
         third.restart_agent(&[]);
-        second.reports("the closed port", |it| it.mentions("keeps its user for now"));
+        second.reports("the closed port", |status| status.mentions("keeps its user for now"));
         lab.outlast_quiet_time();
         assert_eq!(third.node(), node, "the member was stopped for a user that cannot run it");
         open_ports_from(1024);
