@@ -165,6 +165,12 @@ fn the_engines_first_files_are_no_data_and_do_not_stand_in_a_new_members_way() {
     assert!(String::from_utf8_lossy(&ls.unwrap().stdout).contains("db"));
 }
 
+fn last_purged_index(node: &Node) -> Option<u64> {
+    let said = node.said();
+    let (_, rest) = said.rsplit_once("purged the log up_to=")?;
+    rest.split_whitespace().next()?.parse().ok()
+}
+
 #[test]
 fn a_member_without_room_for_a_snapshot_ends_and_catches_up_once_it_has_room() {
     let mut cluster = Cluster::of(Engine::Embedded, 3);
@@ -180,7 +186,12 @@ fn a_member_without_room_for_a_snapshot_ends_and_catches_up_once_it_has_room() {
     lagging.stop();
     let put = ["bench", "put", "--total=200", "--value-size=65536", "--endpoints", &first.client];
     assert_eq!(quorate(&put).0, 0);
-    first.ask(&["put", "last", "value"]);
+
+    // Until then, the leader would send entries. A purge takes two flushes of the checkpoint, and new entries.
+    eventually("both others have purged half of these puts", || {
+        first.put("last", "value");
+        cluster.nodes[..2].iter().all(|node| last_purged_index(node) > Some(100)).then_some(())
+    });
 
     // The room that is left is enough for a start.
     let filler = lagging.home.dir().join("filler");
