@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 use std::{fs, thread};
 
 use quorate_testkit::commands::{HISTORY, Reach, check_column};
@@ -15,7 +16,6 @@ use crate::apart::in_lab;
 use crate::distance::found;
 use crate::lab::{CLUSTER, leads, require, wait_for};
 use crate::remedies::Site;
-use crate::turns::wait_for_turns;
 
 on_both_engines![
     status_and_plan_cover_the_cluster_and_down_concerns_one_host,
@@ -264,7 +264,6 @@ fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
         let ids = lab.found();
         let [leader, second, slow] = lab.leader_first();
         let (agent, old_member, endpoints) = (slow.agent(), ids[&slow.name], [leader.endpoint()]);
-        let witness = second.address();
         agent.signal(Signal::STOP);
         let said = thread::scope(|scope| {
             scope.spawn(|| {
@@ -272,9 +271,9 @@ fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
                     let list = wire::vouched_list(&endpoints)?;
                     require(list.members.iter().all(|it| it.id != old_member), list.members)
                 });
-                // The command asks as often as the agent beside it, and so finds the slow one silent
-                // at least once after the removal.
-                wait_for_turns(witness, 4);
+                // This time is the fault. The command finds the agent silent at least once after the
+                // removal, and would give it up after three seconds.
+                thread::sleep(Duration::from_secs(2));
                 agent.signal(Signal::CONT);
             });
             second.quorate(&["replace", &slow.name, "-y"]).ok()
