@@ -63,11 +63,11 @@ func putConfigMap(object int) v3.Op {
 			"creationTimestamp": "2025-01-01T00:00:00Z",
 		},
 	}
-	// Neither base64 nor escaped quotes may make the value larger than -size.
+	// Base64 must not make the value larger than -size.
 	if *incompressible {
 		configMap["binaryData"] = map[string][]byte{"value": []byte(newValue()[:*valueBytes*3/4])}
 	} else {
-		configMap["data"] = map[string]string{"value": strings.ReplaceAll(newValue(), `"`, "'")}
+		configMap["data"] = map[string]string{"value": newValue()}
 	}
 	return v3.OpPut("/registry/configmaps/default/"+name, string(must(json.Marshal(configMap))))
 }

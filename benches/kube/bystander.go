@@ -1,17 +1,18 @@
-// The bystander puts a key and renews a lease every 20 ms, through each member in turn.
+// The bystander sends requests on a schedule, through each member in turn.
 //
-// It is a process of its own, because a goroutine would wait behind the thousands of a flood.
+// It is a process of its own, because a goroutine would wait behind the thousands of a flood, and for the
+// collection of a long list's garbage.
 
 package main
 
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log"
+	"math/rand"
 	"os"
-	"slices"
-	"strings"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -19,29 +20,31 @@ import (
 )
 
 const (
-	// bystanderVariable makes this program a bystander, and has the members' URLs.
+	// bystanderVariable makes this program a bystander, and has its errand as JSON.
 	bystanderVariable = "QUORATE_BENCH_BYSTANDER"
 	bystanderInterval = 20 * time.Millisecond
 	bystanderTimeout  = 30 * time.Second
 )
 
-type latencies struct {
-	MedianMillis, WorstMillis float64
-	// LongestGapMillis is the longest time without a success. Unlike the worst request, no timeout limits it.
-	LongestGapMillis float64
-	Failures         int
+// errand is what a bystander sends. By default, it puts a small key and renews a lease every 20 ms until it is stopped.
+type errand struct {
+	URLs []string
+	// WritesObjects has it write objects at -rate instead. It creates them if Creates is set, and else updates them.
+	WritesObjects, Creates bool
+	// Count is the number of objects that it writes, or 0 to go on until it is stopped.
+	Count int
 }
 
 type bystanderResult struct{ Puts, KeepAlives latencies }
 
 // startBystander returns once the bystander sends requests. The returned function ends it.
-func (c *cluster) startBystander() (stop func() bystanderResult) {
-	var urls []string
+func (c *cluster) startBystander(task errand) (finish func() bystanderResult) {
 	for member := range c.size {
-		urls = append(urls, clientURL(member))
+		task.URLs = append(task.URLs, clientURL(member))
 	}
-	child := c.command(must(os.Executable()))
-	child.Env, child.Stderr = append(child.Env, bystanderVariable+"="+strings.Join(urls, ",")), os.Stderr
+
+	child := c.command(append([]string{must(os.Executable())}, os.Args[1:]...)...)
+	child.Env, child.Stderr = append(child.Env, bystanderVariable+"="+string(must(json.Marshal(task)))), os.Stderr
 	input, output := must(child.StdinPipe()), json.NewDecoder(must(child.StdoutPipe()))
 	check(child.Start())
 	c.onCleanup(func() {
@@ -49,6 +52,7 @@ func (c *cluster) startBystander() (stop func() bystanderResult) {
 		child.Wait()
 	})
 	check(output.Decode(new(string)))
+
 	return func() (result bystanderResult) {
 		input.Close()
 		check(output.Decode(&result))
@@ -57,50 +61,63 @@ func (c *cluster) startBystander() (stop func() bystanderResult) {
 }
 
 // runBystander sends requests until its input ends.
-func runBystander(urls []string) {
+func runBystander(encodedErrand string) {
+	var task errand
+	check(json.Unmarshal([]byte(encodedErrand), &task))
+
 	starting, cancel := context.WithTimeout(context.Background(), bystanderTimeout)
 	defer cancel()
 	var clients []*v3.Client
-	for _, url := range urls {
+	for _, url := range task.URLs {
 		client := must(v3.New(v3.Config{Endpoints: []string{url}, Logger: zap.NewNop()}))
 		must(client.Get(starting, "health"))
 		clients = append(clients, client)
 	}
-	lease := must(clients[0].Grant(starting, leaseSeconds)).ID
-	stopPuts := repeatTimed(func(ctx context.Context, n int) (any, error) {
-		return clients[n%len(clients)].Put(ctx, "/bystander", "x")
-	})
-	stopKeepAlives := repeatTimed(func(ctx context.Context, n int) (any, error) {
-		return clients[n%len(clients)].KeepAliveOnce(ctx, lease)
-	})
+
+	repeat := func(interval time.Duration, call func(ctx context.Context, client *v3.Client, n int) (any, error)) func() latencies {
+		return onSchedule(interval, task.Count, func(n int) error {
+			limited, cancel := context.WithTimeout(context.Background(), bystanderTimeout)
+			defer cancel()
+			_, err := call(limited, clients[n%len(clients)], n)
+			return err
+		})
+	}
+
+	var finishPuts func() latencies
+	finishKeepAlives := func() latencies { return latencies{} }
+	if task.WritesObjects {
+		valuePool()
+		finishPuts = repeat(time.Second/time.Duration(*rate), task.writeObject)
+	} else {
+		lease := must(clients[0].Grant(starting, leaseSeconds)).ID
+		finishPuts = repeat(bystanderInterval, func(ctx context.Context, client *v3.Client, _ int) (any, error) {
+			return client.Put(ctx, "/bystander", "x")
+		})
+		finishKeepAlives = repeat(bystanderInterval, func(ctx context.Context, client *v3.Client, _ int) (any, error) {
+			return client.KeepAliveOnce(ctx, lease)
+		})
+	}
+
 	output := json.NewEncoder(os.Stdout)
 	check(output.Encode("ready"))
 	io.Copy(io.Discard, os.Stdin)
-	check(output.Encode(bystanderResult{stopPuts(), stopKeepAlives()}))
+	if err := output.Encode(bystanderResult{finishPuts(), finishKeepAlives()}); err != nil {
+		log.Print("# the bystander cannot report: ", err)
+	}
 }
 
-func repeatTimed(call func(ctx context.Context, n int) (any, error)) (stop func() latencies) {
-	var millis []float64
-	failures := 0
-	lastSuccess, longestGap := time.Now(), time.Duration(0)
-	stopCalls := inBackground(0, func(n int) {
-		limited, cancel := context.WithTimeout(context.Background(), bystanderTimeout)
-		defer cancel()
-		began := time.Now()
-		_, err := call(limited, n)
-		longestGap = max(longestGap, time.Since(lastSuccess))
-		if err == nil {
-			lastSuccess = time.Now()
-		} else {
-			log.Print("# a request of the bystander failed: ", err)
-			failures++
-		}
-		millis = append(millis, time.Since(began).Seconds()*1000)
-		time.Sleep(bystanderInterval - time.Since(began))
-	})
-	return func() latencies {
-		stopCalls()
-		slices.Sort(millis)
-		return latencies{millis[len(millis)/2], millis[len(millis)-1], longestGap.Seconds() * 1000, failures}
+// writeObject sends kube-apiserver's transaction. Two updates of one object may be under way at once, so an
+// update compares its revision only with 0.
+func (task errand) writeObject(ctx context.Context, client *v3.Client, n int) (any, error) {
+	name, relation := key(rand.Intn(*objects)), ">"
+	if task.Creates {
+		name, relation = key(*objects-task.Count+n), "="
 	}
+
+	comparison := v3.Compare(v3.ModRevision(name), relation, 0)
+	answer, err := client.Txn(ctx).If(comparison).Then(v3.OpPut(name, newValue())).Else(v3.OpGet(name)).Commit()
+	if err == nil && !answer.Succeeded {
+		err = fmt.Errorf("the revision of %s is not %s 0", name, relation)
+	}
+	return answer, err
 }

@@ -33,7 +33,7 @@ type cluster struct {
 	members   []*process
 	clients   []*v3.Client
 	// writes has the transactions of the current phase.
-	writes putDurations
+	writes timedRequests
 }
 
 // host derives an address from the process ID, so that several benchmarks can run on one machine.

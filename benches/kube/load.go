@@ -22,6 +22,7 @@ type load struct {
 }
 
 func measureLoad(t *trial) {
+	t.awaitQuietDisk()
 	l := &load{cluster: startCluster(t, cmp.Or(*memberCount, 3)), revisions: make([]int64, *objects)}
 	elections := l.electionsDuring(func() {
 		l.phase("create", l.create)

@@ -26,13 +26,14 @@ import (
 )
 
 var (
-	partNames         = flag.String("parts", "load,calls", "any of load, calls, api, commands, kept, leases, ceiling, large, lists and apiserver, and of the shapes "+allShapes+"; \"shapes\" is all of those")
+	partNames         = flag.String("parts", "load,tail,calls", "any of load, tail, calls, api, commands, kept, leases, ceiling, large, lists and apiserver, and of the shapes "+allShapes+"; \"shapes\" is all of those")
 	engineNames       = flag.String("engines", "etcd,quorate", "any of etcd, quorate, and former, which is the release in QUORATE_FORMER")
 	rounds            = flag.Int("rounds", 5, "how often each engine runs each part")
-	objects           = flag.Int("objects", 50000, "load, lists, apiserver: the number of objects, a multiple of 50")
+	objects           = flag.Int("objects", 50000, "load, tail, lists, apiserver: the number of objects, a multiple of 50")
 	valueBytes        = flag.Int("size", 4096, "the bytes of each object")
 	incompressible    = flag.Bool("incompressible", false, "use random values instead of ones that compress like objects")
 	cycles            = flag.Int("cycles", 2, "load: cycles of as many random updates as objects, and a compaction")
+	rate              = flag.Int("rate", 400, "tail: the writes in a second, which both engines have to bear")
 	memberCount       = flag.Int("members", 0, "load, ceiling: the number of members, 1 or 3; by default 3 for load and 1 for ceiling")
 	callKeys          = flag.Int("keys", 2000, "calls: the smaller number of keys; the larger is ten times that")
 	callFilter        = flag.String("calls", "", "calls, api, leases: measure only those with this text in their names")
@@ -45,7 +46,7 @@ var (
 	scale             = flag.Float64("scale", 1, "shapes, api, commands, kept, leases: a factor for the numbers of keys, requests and seconds")
 	largestValueBytes = flag.Int("largest-size", 1024, "largest: the bytes of each object that is not a node's lease")
 	clientThreads     = flag.String("client-threads", "", "run Quorate with each of these numbers of client threads, such as 0,2; by default it chooses")
-	slowPuts          = flag.Duration("slow-puts", 0, "load: log when each put was sent that takes this long, such as 30ms")
+	slowPuts          = flag.Duration("slow-puts", 0, "log when each timed request was due that takes this long, such as 30ms")
 	profiledPhase     = flag.String("perf", "", "run perf record on member 0, which leads in the shapes, during the phase with this name")
 )
 
@@ -53,6 +54,7 @@ const allShapes = "history,small,cold,flood-puts,upkeep,large-values,steady,larg
 
 var parts = map[string]func(*trial){
 	"load":      measureLoad,
+	"tail":      measureTail,
 	"calls":     measureCalls,
 	"api":       measureAPI,
 	"commands":  measureCommands,
@@ -79,11 +81,12 @@ func chosenParts() []string {
 
 func main() {
 	log.SetFlags(0)
-	if urls := os.Getenv(bystanderVariable); urls != "" {
-		runBystander(strings.Split(urls, ","))
+	flag.Parse()
+	if task := os.Getenv(bystanderVariable); task != "" {
+		runBystander(task)
 		return
 	}
-	flag.Parse()
+
 	engines, err := findEngines(strings.Split(*engineNames, ","))
 	if err = errors.Join(checkFlags(), err); err != nil {
 		log.Fatal("error: ", err)
@@ -93,6 +96,8 @@ func main() {
 	// Ctrl-C also ends a program that reads the output, which must not prevent the cleanup.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 
+	// The pool is made now, so that no phase pays for it.
+	valuePool()
 	results := runRounds(ctx, engines)
 	if *profiledPhase != "" && !hasProfiled {
 		results.addError(fmt.Errorf("-perf: no phase had the name %q; it is what a figure has before its colon", *profiledPhase))
@@ -115,7 +120,7 @@ func checkFlags() error {
 	switch {
 	case flag.NArg() > 0:
 		return fmt.Errorf("%q is not a flag", flag.Arg(0))
-	case min(*rounds, *objects, *valueBytes, *cycles, *memoryMiB, *largestValueBytes, *ceilingKeys, *ceilingValueBytes) < 1 || !(min(*gigabytes, *scale) > 0):
+	case min(*rounds, *rate, *objects, *valueBytes, *cycles, *memoryMiB, *largestValueBytes, *ceilingKeys, *ceilingValueBytes) < 1 || !(min(*gigabytes, *scale) > 0):
 		return errors.New("counts and sizes have to be positive")
 	case *objects%workers != 0:
 		return fmt.Errorf("-objects has to be a multiple of %d", workers)
@@ -123,6 +128,8 @@ func checkFlags() error {
 		return errors.New("-members has to be 1 or 3")
 	case max(*largestValueBytes, *ceilingValueBytes) > maxBatchBytes:
 		return fmt.Errorf("-largest-size and -ceiling-size can be at most %d", maxBatchBytes)
+	case *valueBytes >= valuePoolBytes:
+		return fmt.Errorf("-size has to be below %d", valuePoolBytes)
 	case *callKeys < callLimit:
 		return fmt.Errorf("-keys has to be at least %d", callLimit)
 	}
@@ -134,13 +141,16 @@ func checkFlags() error {
 	return nil
 }
 
-// runRounds alternates between the engines, so that a change of the machine's speed affects all.
+// runRounds alternates between the engines, so that a change of the machine's speed affects all. Each round
+// begins with another engine, so that none always follows the same one.
 func runRounds(ctx context.Context, engines []engine) *report {
 	results := &report{engines: engines}
 	for round := 1; round <= *rounds; round++ {
 		for _, part := range chosenParts() {
-			var figures [][]figure
-			for _, engine := range engines {
+			figures := make([][]figure, len(engines))
+			for turn := range engines {
+				position := (turn + round - 1) % len(engines)
+				engine := engines[position]
 				log.Printf("# round %d of %d: %s on %s", round, *rounds, part, engine.name)
 				measured, err := runTrial(ctx, part, engine)
 				if ctx.Err() != nil {
@@ -150,7 +160,7 @@ func runRounds(ctx context.Context, engines []engine) *report {
 					log.Print("# ", err)
 					results.addError(fmt.Errorf("%s on %s, round %d: %w", part, engine.name, round, err))
 				}
-				figures = append(figures, measured)
+				figures[position] = measured
 			}
 			results.addRound(figures)
 		}

@@ -4,9 +4,7 @@ package main
 
 import (
 	"io/fs"
-	"log"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -38,18 +36,14 @@ func inBackground(pause time.Duration, step func(n int)) (stop func()) {
 
 // worstPutDuring writes 50 times a second during `work`, as Kubernetes' leader elections do.
 func (c *cluster) worstPutDuring(work func()) (millis float64) {
-	var puts putDurations
-	stop := inBackground(20*time.Millisecond, func(n int) {
-		began := time.Now()
-		if _, err := c.client(n).Put(c.ctx, "/registry/leases/scheduler", "x"); err != nil && c.ctx.Err() == nil {
-			log.Print("# a concurrent put failed: ", err)
-		}
-		puts.add(began, n%c.size)
+	finish := onSchedule(bystanderInterval, 0, func(n int) error {
+		_, err := c.client(n).Put(c.ctx, "/registry/leases/scheduler", "x")
+		return err
 	})
 	err := attempt(work)
-	stop()
+	puts := finish()
 	check(err)
-	return slices.Max(puts.take())
+	return puts.WorstMillis
 }
 
 func (c *cluster) measure(work func()) (result cost) {
@@ -68,10 +62,7 @@ func (c *cluster) phase(name string, work func()) {
 	c.record(name+": seconds", result.seconds)
 	c.record(name+": members' CPU seconds", result.cpuSeconds)
 	c.record(name+": worst put meanwhile, ms", result.worstPutMillis)
-	// The concurrent puts are too few for this percentile.
-	if writes := c.writes.take(); len(writes) >= 1000 {
-		c.record(name+": p99.9 of its writes, ms", writes[len(writes)*999/1000])
-	}
+	c.recordTail(name, c.writes.take())
 }
 
 func (c *cluster) sum(read func(*process) float64) (total float64) {

@@ -7,7 +7,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand"
-	"strings"
+	"sync"
 	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
@@ -32,27 +32,39 @@ func key(object int) string {
 	return fmt.Sprintf("%steam-%03d/web-%08x", prefix, object%200, uint32(object)*2654435761)
 }
 
-func newValue() string { return newText(*valueBytes) }
+var valuePool = sync.OnceValue(func() string { return newText(valuePoolBytes) })
 
-// newText returns text of which a quarter is random, or only random bytes with -incompressible.
+func pooledValue(bytes int) string { return valuePool()[rand.Intn(valuePoolBytes-bytes):][:bytes] }
+
+func newValue() string { return pooledValue(*valueBytes) }
+
+// newText returns text that compresses as the objects of an API server do, or random bytes with -incompressible.
+// It has new words and repeats of recent text in equal numbers. README.md compares it with real objects.
 func newText(length int) string {
-	if *incompressible {
-		bytes := make([]byte, 0, length+8)
-		for len(bytes) < length {
-			bytes = binary.LittleEndian.AppendUint64(bytes, rand.Uint64())
+	const letters, recentBytes, longestRepeat = "abcdefghijklmnopqrstuvwxyz0123456789-./:", 1024, 31
+
+	text := make([]byte, 0, length+longestRepeat)
+	for len(text) < length {
+		switch {
+		case *incompressible:
+			text = binary.LittleEndian.AppendUint64(text, rand.Uint64())
+		case len(text) >= recentBytes && rand.Intn(2) == 0:
+			start := len(text) - between(longestRepeat+1, recentBytes)
+			text = append(text, text[start:][:between(4, longestRepeat)]...)
+		default:
+			for range between(4, 11) {
+				text = append(text, letters[rand.Intn(len(letters))])
+			}
 		}
-		return string(bytes[:length])
 	}
-	var text strings.Builder
-	for text.Len() < length {
-		fmt.Fprintf(&text, `{"f:metadata":{"f:labels":{"f:app":{}},"uid":"%016x"}`, rand.Uint64())
-	}
-	return text.String()[:length]
+	return string(text[:length])
 }
+
+func between(least, most int) int { return least + rand.Intn(most-least+1) }
 
 // putIf sends kube-apiserver's transaction, whose comparison has to hold, and returns the new revision.
 func (c *cluster) putIf(worker int, comparison v3.Cmp, key, value string) int64 {
-	defer c.writes.add(time.Now(), worker%c.size)
+	defer c.writes.add(time.Now(), nil)
 	answer := must(c.client(worker).Txn(c.ctx).If(comparison).Then(v3.OpPut(key, value)).Else(v3.OpGet(key)).Commit())
 	if !answer.Succeeded {
 		panic(fmt.Errorf("%s does not have the revision of its last write", key))
@@ -60,13 +72,9 @@ func (c *cluster) putIf(worker int, comparison v3.Cmp, key, value string) int64 
 	return answer.Header.Revision
 }
 
-// fill writes the first `count` objects. It reuses values, because making them costs more than sending them.
+// fill writes the first `count` objects.
 func (c *cluster) fill(count int, options ...v3.OpOption) {
-	pool := make([]string, min(count, valuePoolBytes / *valueBytes + 1))
-	for i := range pool {
-		pool[i] = newValue()
-	}
-	c.writeBatches(count, func(i int) v3.Op { return v3.OpPut(key(i), pool[i%len(pool)], options...) })
+	c.writeBatches(count, func(object int) v3.Op { return v3.OpPut(key(object), newValue(), options...) })
 }
 
 func (c *cluster) writeBatches(count int, put func(object int) v3.Op) {

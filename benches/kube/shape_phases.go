@@ -28,8 +28,7 @@ type shape struct {
 type usage struct{ seconds, leaderSeconds, busiestThreadSeconds float64 }
 
 func newShape(t *trial, flags ...string) *shape {
-	// The pool is made now, so that no phase pays for it.
-	valuePool()
+	t.awaitQuietDisk()
 	s := &shape{cluster: newCluster(t, shapeMembers)}
 	s.flags = flags
 	return s
@@ -53,7 +52,7 @@ func (s *shape) alone(name string, work func()) usage {
 func (s *shape) beside(name string, work func()) {
 	s.moveLeaderToFirst()
 	defer s.profile(name)()
-	stop := s.startBystander()
+	stop := s.startBystander(errand{})
 	s.recordUsage(name, work)
 	seen := stop()
 	s.record(name+": bystander's median put, ms", seen.Puts.MedianMillis)

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,10 +26,6 @@ func group(object int) string { return fmt.Sprintf("%steam-%04d/", prefix, objec
 func groupedKey(object int) string {
 	return fmt.Sprintf("%sweb-%08x", group(object), uint32(object)*2654435761)
 }
-
-var valuePool = sync.OnceValue(func() string { return newText(valuePoolBytes) })
-
-func pooledValue(bytes int) string { return valuePool()[rand.Intn(valuePoolBytes-bytes):][:bytes] }
 
 // share has some workers call `work` once for each number below `count`.
 func (t *trial) share(workers, count int, work func(number int)) {

@@ -1,4 +1,4 @@
-// Quorate's targets for the shapes, and the table that says which are reached.
+// Quorate's targets for the slowest writes and the shapes, and the table that says which are reached.
 
 package main
 
@@ -17,7 +17,7 @@ type target struct {
 	ofEtcd bool
 }
 
-var targets = []target{
+var targets = append(tailTargets(), []target{
 	{"history", "compact: new terms", 0, false},
 	{"history", "compact: bystander's worst keep-alive, ms", 50, false},
 	{"small", "1000 lists of 100 keys: leader's CPU seconds", 0.4, true},
@@ -40,7 +40,7 @@ var targets = []target{
 	{"largest", "plain put: leader's busiest thread, CPU µs each", 15, false},
 	{"largest", "compact: bystander's worst put, ms", 100, false},
 	{"largest", "at the end: leader's peak RSS, MiB", 1024, false},
-}
+}...)
 
 // printTargets judges one engine by the targets of the parts that were chosen.
 func (r *report) printTargets(engine int) {
