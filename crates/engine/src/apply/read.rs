@@ -26,7 +26,7 @@ pub type Answer<T> = (T, Option<Box<UnreadPairs>>);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadCost {
     pub(super) keys: usize,
-    /// The memory in bytes.
+    /// The memory in bytes. Filters and comparisons can make it far less, so it is no reason to refuse a request.
     pub memory: usize,
 }
 
@@ -121,8 +121,10 @@ impl ReadRequest for RangeRequest {
             }
             _ => (range.keys, size_of::<SortItem<'_>>()),
         };
-        let memory = range.keys.min(limit) * noted_bytes
-            + range.keys.min(limit.saturating_mul(2)) * sorted_bytes;
+        // Deleted keys may have to be visited, but take no memory.
+        let found = range.most_keys_at(if self.revision > 0 { self.revision } else { i64::MAX });
+        let memory =
+            found.min(limit) * noted_bytes + found.min(limit.saturating_mul(2)) * sorted_bytes;
         ReadCost { keys, memory }
     }
 

@@ -46,6 +46,10 @@ impl MemoryBudget {
         MemoryBudget { shares: FairShare::new(limits), total_bytes: bytes }
     }
 
+    pub(in crate::api) fn total_bytes(&self) -> usize {
+        self.total_bytes
+    }
+
     /// Refuses an amount that could never be reserved.
     pub(in crate::api) fn check_fits(&self, bytes: usize) -> Result<(), ApiError> {
         if bytes <= self.total_bytes { Ok(()) } else { Err(ApiError::ResponseTooLarge) }

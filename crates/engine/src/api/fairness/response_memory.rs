@@ -1,14 +1,17 @@
 //! Makes writes wait for the memory of their responses. A client that does not
 //! read is thus slowed down before further responses are made for it.
 
-use quorate_io::proto::etcdserverpb::TxnRequest;
+use std::sync::Arc;
+
+use quorate_io::proto::etcdserverpb::request_op::Request;
+use quorate_io::proto::etcdserverpb::{RequestOp, TxnRequest};
 
 use super::memory_budget::{FLOOR_BYTES, Reservation};
 use crate::api::connection::Connection;
 use crate::api::kv::large_response::{BUFFER_BYTES, SMALL_RESPONSE_BYTES};
 use crate::api::replica_access::Api;
 use crate::api_error::ApiError;
-use crate::apply::{Answer, Operation, ReadRequest};
+use crate::apply::{Answer, Caller, Operation, ReadRequest};
 use crate::limits::Limit;
 use crate::mvcc::KeyRange;
 use crate::replica::Replica;
@@ -62,12 +65,19 @@ impl<R: Replica> Api<R> {
     /// Waits for the memory that the reads of a writing transaction are expected to take, because
     /// applying it cannot wait. `None` if they take little, or if it does not come in time: frozen
     /// readers must not stop writes, and the replica has a budget of its own.
+    ///
+    /// If they may never fit, they are tried alone first, so that the transaction is refused before it has written.
     pub(in crate::api) async fn reserve_for_reads(
-        &self,
+        self: &Arc<Self>,
+        caller: Option<&Caller>,
         request: &TxnRequest,
     ) -> Result<Option<Reservation>, ApiError> {
         let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
-        self.response_memory.check_fits(bytes)?;
+        if bytes > self.response_memory.total_bytes()
+            && self.is_too_large(caller, without_writes(request)).await
+        {
+            return Err(ApiError::ResponseTooLarge);
+        }
 
         let is_small = !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
             && bytes <= self.options().response_bytes() / UNRESERVED_TXNS;
@@ -101,5 +111,23 @@ impl<R: Replica> Api<R> {
             memory = Box::pin(self.response_memory.clone().wait_for(bytes)).await;
         }
         (answer, memory)
+    }
+}
+
+/// The comparisons and reads of a transaction, with those of nested ones.
+fn without_writes(txn: &TxnRequest) -> TxnRequest {
+    let read_of = |operation: &RequestOp| {
+        let request = match operation.request.as_ref()? {
+            Request::RequestRange(range) => Request::RequestRange(range.clone()),
+            Request::RequestTxn(nested) => Request::RequestTxn(without_writes(nested)),
+            Request::RequestPut(_) | Request::RequestDeleteRange(_) => return None,
+        };
+        Some(RequestOp { request: Some(request) })
+    };
+
+    TxnRequest {
+        compare: txn.compare.clone(),
+        success: txn.success.iter().filter_map(read_of).collect(),
+        failure: txn.failure.iter().filter_map(read_of).collect(),
     }
 }

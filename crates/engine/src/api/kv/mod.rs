@@ -234,7 +234,7 @@ impl<R: Replica> KvService<R> {
 
         // The box keeps this rare case from enlarging the future of every transaction.
         let reserved = if may_read_many_keys(&request) {
-            Box::pin(self.0.reserve_for_reads(&request)).await?
+            Box::pin(self.0.reserve_for_reads(caller, &request)).await?
         } else {
             None
         };

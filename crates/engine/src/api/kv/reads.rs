@@ -95,6 +95,17 @@ impl<R: Replica> Api<R> {
         Ok(answer)
     }
 
+    /// Whether the pairs of a request are too many for any response, in the present state. This takes a whole search.
+    pub(in crate::api) async fn is_too_large<Q: ReadRequest>(
+        self: &Arc<Self>,
+        caller: Option<&Caller>,
+        request: Q,
+    ) -> bool {
+        let read = Read { call: "Txn", key: &Bytes::new(), caller, is_counted: false };
+        let mut memory = Memory::Large(self.response_memory.charge(0));
+        matches!(self.find_pairs(read, request, &mut memory).await, Err(ApiError::ResponseTooLarge))
+    }
+
     /// Returns the answer with the request. Exchanges `memory` if the search needs more.
     async fn find_pairs<Q: ReadRequest>(
         self: &Arc<Self>,
@@ -121,7 +132,9 @@ impl<R: Replica> Api<R> {
 
         if Limit::UnreservedReadBytes.is_exceeded_by(cost.memory) {
             *memory = Memory::Large(self.response_memory.charge(0));
-            let large = Box::pin(self.response_memory.reserve(cost.memory + BUFFER_BYTES));
+            // Only the search can tell that the pairs do not fit, and it ends as soon as it does.
+            let bytes = (cost.memory + BUFFER_BYTES).min(self.response_memory.total_bytes());
+            let large = Box::pin(self.response_memory.reserve(bytes));
             *memory = Memory::Large(large.await?);
         }
 

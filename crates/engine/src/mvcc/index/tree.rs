@@ -104,6 +104,11 @@ impl Summary {
         (self.all_live_from..self.all_live_until).contains(&main).then_some(self.keys)
     }
 
+    /// At most this many of the keys exist at the revision `main`.
+    pub fn most_keys_at(&self, main: i64) -> usize {
+        self.count_at(main).unwrap_or(self.keys)
+    }
+
     /// Adds a record to the history of one of these keys.
     fn push_change(&mut self, history: &mut KeyHistory, record: &RecordHead<'_>) {
         let others = self.minus(Summary::of(record.key, history));

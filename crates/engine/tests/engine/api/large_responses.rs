@@ -14,6 +14,35 @@ use tonic::codec::CompressionEncoding::Gzip;
 
 use crate::api::support::{Served, get, put};
 
+fn put_and_read(range: &RangeRequest) -> TxnRequest {
+    let success = [Request::RequestPut(put("x", "")), Request::RequestRange(range.clone())]
+        .map(|request| RequestOp { request: Some(request) });
+    TxnRequest { success: success.into(), ..TxnRequest::default() }
+}
+
+#[tokio::test]
+async fn deleted_keys_do_not_count_towards_a_response_unless_it_reads_their_revision() {
+    let options = ApiOptions { memory_limit: 20 << 20, ..ApiOptions::default() };
+    let served = Served::start_with(options, NO_QUOTA).await;
+    for number in 0..60 {
+        let long_key = format!("k{number}{}", "-".repeat(100_000));
+        served.replica.apply(&Operation::Put(put(&long_key, ""))).unwrap();
+    }
+
+    let mut client = KvClient::new(served.channel().await);
+    let keys = RangeRequest { range_end: "l".into(), keys_only: true, ..get("k") };
+    assert_eq!(client.range(keys.clone()).await.unwrap_err().code(), Code::ResourceExhausted);
+
+    let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let deleted = client.delete_range(deletion).await.unwrap().into_inner();
+    client.put(put("k", "")).await.unwrap();
+    assert_eq!(client.range(keys.clone()).await.unwrap().into_inner().kvs.len(), 1);
+    client.txn(put_and_read(&keys)).await.unwrap();
+
+    let former = RangeRequest { revision: deleted.header.unwrap().revision - 1, ..keys };
+    assert_eq!(client.range(former).await.unwrap_err().code(), Code::ResourceExhausted);
+}
+
 #[tokio::test]
 async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_limit() {
     let served = Served::start_with(
@@ -47,12 +76,7 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
     assert!(keys.kvs.iter().map(|it| &it.key).eq(pairs.iter().map(|it| &it.key)));
 
     let sorted = RangeRequest { sort_target: SortTarget::Value.into(), ..all };
-    let success = [Request::RequestPut(put("x", "")), Request::RequestRange(sorted.clone())]
-        .map(|it| RequestOp { request: Some(it) });
-    let refusal = client
-        .txn(TxnRequest { success: success.into(), ..TxnRequest::default() })
-        .await
-        .unwrap_err();
+    let refusal = client.txn(put_and_read(&sorted)).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert_eq!(client.range(get("x")).await.unwrap().into_inner().count, 0);
     let refusal = client.range(sorted.clone()).await.unwrap_err();
@@ -63,6 +87,11 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
         let answer = served.http("POST", "/v3/kv/range", Some(&json)).await;
         assert_eq!((answer.status, answer.body.matches(r#""value""#).count()), (status, values));
     }
+
+    // The estimate counts all keys of the range, but the filter leaves ten.
+    let newest = RangeRequest { min_mod_revision: lists[0][1490].mod_revision, ..sorted.clone() };
+    assert_eq!(client.range(newest.clone()).await.unwrap().into_inner().kvs.len(), 10);
+    client.txn(put_and_read(&newest)).await.unwrap();
 
     let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
     let deleted = client.delete_range(deletion).await.unwrap().into_inner();
