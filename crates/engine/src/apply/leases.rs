@@ -6,6 +6,7 @@
 //!
 //! Source: etcd's `lease/lessor.go`.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -43,6 +44,13 @@ impl Lease {
         self.keys.iter()
     }
 
+    /// Adds a key that it does not have yet.
+    fn attach(&mut self, key: &[u8]) {
+        // The key is copied, because it may share its buffer with a long value.
+        self.keys.insert_mut(Bytes::copy_from_slice(key));
+        self.attachment_bytes += memory_cost::of_attachment(key);
+    }
+
     /// The smallest range that contains all attached keys; `None` if there are none.
     pub(super) fn key_span(&self) -> Option<KeyRange> {
         let to = [&self.keys.last()?[..], &[0]].concat().into();
@@ -60,6 +68,38 @@ pub(super) struct Leases {
 }
 
 impl Leases {
+    /// The leases with these TTLs, by ID, and with their keys in a store that was just opened.
+    pub(super) fn open(ttls: BTreeMap<i64, i64>, store: &StoreView) -> Leases {
+        let mut leases = Leases::default();
+        if ttls.is_empty() {
+            return leases;
+        }
+
+        // In the order of the leases, the tree is built without a search for each key, which would wait for memory.
+        let mut attached = Vec::new();
+        let all_keys = KeyRange::From(Bytes::new());
+        let _: ControlFlow<()> =
+            store.visit_keys(&all_keys, store.revision(), Direction::Ascending, |head| {
+                attached.extend((head.lease != 0).then_some((head.lease, head.key)));
+                ControlFlow::Continue(())
+            });
+        attached.sort_by_key(|(lease, _)| *lease);
+
+        let mut attached = attached.into_iter().peekable();
+        for (id, ttl) in ttls {
+            let mut lease =
+                Lease { id, ttl, keys: RedBlackTreeSetSync::default(), attachment_bytes: 0 };
+            while let Some((owner, key)) = attached.next_if(|(owner, _)| *owner <= id) {
+                if owner == id {
+                    lease.attach(key);
+                }
+            }
+            leases.attachment_bytes += lease.attachment_bytes;
+            leases.by_id.insert_mut(id, lease);
+        }
+        leases
+    }
+
     pub(super) fn get(&self, id: i64) -> Option<&Lease> {
         self.by_id.get(&id)
     }
@@ -100,20 +140,6 @@ impl Leases {
         self.by_id.remove_mut(&id);
     }
 
-    /// Attaches the keys of a store that was just opened.
-    pub(super) fn attach_keys_of(&mut self, store: &StoreView) {
-        if self.by_id.is_empty() {
-            return;
-        }
-
-        let all_keys = KeyRange::From(Bytes::new());
-        let _: ControlFlow<()> =
-            store.visit_keys(&all_keys, store.revision(), Direction::Ascending, |head| {
-                self.update_lease_of_key(&head, 0);
-                ControlFlow::Continue(())
-            });
-    }
-
     /// Moves a key from its former lease to the one in its newest record. Either may be 0, or a
     /// lease that does not exist.
     pub(super) fn update_lease_of_key(&mut self, record: &RecordHead<'_>, former_id: i64) {
@@ -133,9 +159,7 @@ impl Leases {
             && let Some(lease) = self.by_id.get_mut(&id)
             && !lease.keys.contains(record.key)
         {
-            // The key is copied, because it may share its buffer with a long value.
-            lease.keys.insert_mut(Bytes::copy_from_slice(record.key));
-            lease.attachment_bytes += bytes;
+            lease.attach(record.key);
             self.attachment_bytes += bytes;
         }
     }

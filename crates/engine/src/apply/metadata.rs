@@ -116,7 +116,7 @@ impl State {
     ) -> Result<State, OpenStateError> {
         let mut stored: Option<StoredState> = None;
         let mut auth: Option<AuthData> = None;
-        let mut leases = Leases::default();
+        let mut ttls = BTreeMap::new();
         let (mut members, mut alarms) = (Members::default(), Alarms::default());
         for (name, value) in metadata {
             if name == STATE_NAME {
@@ -131,15 +131,15 @@ impl State {
                 let id = id.try_into().map(i64::from_be_bytes);
                 let id = id.map_err(|_| damage_error(&name, "its name has no lease ID"))?;
                 let StoredLease { ttl } = decode_item(&name, value)?;
-                leases
-                    .grant(id, ttl)
-                    .map_err(|_| damage_error(&name, "the lease is there twice"))?;
+                if ttls.insert(id, ttl).is_some() {
+                    return Err(damage_error(&name, "the lease is there twice"));
+                }
             }
         }
         let Some(stored) = stored else {
             let is_empty = members == Members::default()
                 && alarms == Alarms::default()
-                && leases == Leases::default()
+                && ttls.is_empty()
                 && auth.is_none();
             let missing = || damage_error(STATE_NAME, "it is missing");
             return if is_empty { Ok(State::new(records, quota)) } else { Err(missing()) };
@@ -152,7 +152,7 @@ impl State {
             return Err(damage_error(AUTH_NAME, "it is missing"));
         }
         let kv = open_store(records, stored.revision, stored.compacted)?;
-        leases.attach_keys_of(&kv);
+        let leases = Leases::open(ttls, &kv);
         let applied = stored.applied.map(|StoredEntryId { term, index }| EntryId { term, index });
         let dirty = DirtyMetadata::default();
         let operation_counts = OperationCounts::default();
