@@ -4,29 +4,70 @@
 //! every value, so all lengths are known in advance.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, message};
+use prost::encoding::{WireType, encode_key, encode_varint, int64};
 use quorate_io::proto::etcdserverpb::response_op::Response;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::pairs::{KVS_FIELD, PairList, UnreadPairs};
 use super::response_budget::BudgetShare;
 use crate::limits::Limit;
-use crate::mvcc::{Records, Revision, StoreError};
+use crate::mvcc::{RecordRef, Records, Revision, StoreError};
 
 // The numbers of fields in etcd's `rpc.proto`.
 const PUT_PREV_KV_FIELD: u32 = 2;
 const DELETE_PREV_KVS_FIELD: u32 = 3;
 const TXN_RESPONSES_FIELD: u32 = 3;
+const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
+const LEASE_FIELD: u32 = 6;
 
 #[derive(Debug)]
 enum Part {
     Encoded(Bytes),
-    Pairs { field: u32, revisions: std::vec::IntoIter<Revision> },
+    Pairs(UnreadList),
+}
+
+#[derive(Debug)]
+struct UnreadList {
+    field: u32,
+    revisions: std::vec::IntoIter<Revision>,
+    mean_pair_bytes: usize,
+}
+
+impl UnreadList {
+    /// Encodes the next pairs, until the chunk has about this many bytes at most. A long value, and what follows it,
+    /// may be returned instead.
+    fn encode_some(
+        &mut self,
+        records: &Records,
+        chunk: &mut Vec<u8>,
+        bytes: usize,
+    ) -> Result<Option<[Bytes; 2]>, StoreError> {
+        if Limit::UncopiedValueBytes.is_reached_by(self.mean_pair_bytes) {
+            let Some(at) = self.revisions.next() else { return Ok(None) };
+            let record = records.read(at)?;
+            let mut after_value = Vec::new();
+            encode_before_value(self.field, &record.borrowed(), chunk);
+            encode_after_value(&record.borrowed(), &mut after_value);
+            return Ok(Some([record.kv.value, after_value.into()]));
+        }
+
+        let expected = (bytes - chunk.len()).div_ceil(self.mean_pair_bytes.max(1));
+        let next = &self.revisions.as_slice()[..expected.min(self.revisions.len())];
+        let encoded = records.read_some(next, &mut |record| {
+            encode_before_value(self.field, &record, chunk);
+            chunk.extend_from_slice(record.value);
+            encode_after_value(&record, chunk);
+            if chunk.len() < bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        self.revisions.by_ref().take(encoded).for_each(drop);
+        Ok(None)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +104,9 @@ impl Parts {
         };
         *operation += 1;
         if let Some(list) = lists.remove(operation) {
-            parts.queue.push_back(Part::Pairs { field, revisions: list.revisions.into_iter() });
+            let mean_pair_bytes = list.field_bytes / list.revisions.len().max(1);
+            let revisions = list.revisions.into_iter();
+            parts.queue.push_back(Part::Pairs(UnreadList { field, revisions, mean_pair_bytes }));
             parts.bytes = list.field_bytes;
             parts.prepend(list.encoded_keys);
         }
@@ -134,11 +177,9 @@ impl ResponseEncoder {
                     chunk.extend_from_slice(&rest.split_to(rest.len().min(bytes - chunk.len())));
                     rest.is_empty()
                 }
-                Part::Pairs { field, revisions } => {
-                    if let Some(at) = revisions.next() {
-                        long_value = encode_pair(*field, self.records.read(at)?.kv, &mut chunk);
-                    }
-                    revisions.len() == 0
+                Part::Pairs(list) => {
+                    long_value = list.encode_some(&self.records, &mut chunk, bytes)?;
+                    list.revisions.len() == 0
                 }
             };
             if is_used_up {
@@ -173,17 +214,27 @@ impl ResponseEncoder {
     }
 }
 
-/// Encodes a pair as a field. A long value, and what follows it, is returned instead.
-fn encode_pair(field: u32, kv: KeyValue, chunk: &mut Vec<u8>) -> Option<[Bytes; 2]> {
-    if !Limit::UncopiedValueBytes.is_reached_by(kv.value.len()) {
-        message::encode(field, &kv, chunk);
-        return None;
+/// Encodes a pair as a field, up to the bytes of its value.
+fn encode_before_value(field: u32, record: &RecordRef<'_>, chunk: &mut Vec<u8>) {
+    let head = record.head();
+    encode_length(field, head.message_len(), chunk);
+    encode_length(KEY_FIELD, record.key.len(), chunk);
+    chunk.extend_from_slice(record.key);
+
+    KeyValue { lease: 0, ..head.to_kv(Bytes::new(), Bytes::new()) }.encode_raw(chunk);
+    encode_length(VALUE_FIELD, record.value.len(), chunk);
+}
+
+fn encode_after_value(record: &RecordRef<'_>, chunk: &mut Vec<u8>) {
+    if record.lease != 0 {
+        int64::encode(LEASE_FIELD, &record.lease, chunk);
     }
-    encode_key(field, WireType::LengthDelimited, chunk);
-    encode_varint(kv.encoded_len() as u64, chunk);
-    let KeyValue { value, lease, .. } = kv;
-    KeyValue { value: Bytes::new(), lease: 0, ..kv }.encode_raw(chunk);
-    encode_key(VALUE_FIELD, WireType::LengthDelimited, chunk);
-    encode_varint(value.len() as u64, chunk);
-    Some([value, KeyValue { lease, ..KeyValue::default() }.encode_to_vec().into()])
+}
+
+/// Begins a field of this many bytes. As in prost, an empty one is left out.
+fn encode_length(field: u32, bytes: usize, chunk: &mut Vec<u8>) {
+    if bytes > 0 {
+        encode_key(field, WireType::LengthDelimited, chunk);
+        encode_varint(bytes as u64, chunk);
+    }
 }

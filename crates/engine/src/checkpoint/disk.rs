@@ -188,7 +188,37 @@ impl RecordSource for DiskCheckpoint {
         if let Some(record) = self.record_cache.get(at) {
             return Ok(Some(record));
         }
-        Ok(self.note_failed_read(self.segments.get(at))?.inspect(|it| self.record_cache.insert(it)))
+        Ok(self
+            .note_failed_read(self.segments.get(at))?
+            .inspect(|record| self.record_cache.insert(&record.borrowed())))
+    }
+
+    fn get_many(
+        &self,
+        revisions: &[Revision],
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let cached: Vec<_> =
+            revisions.iter().map(|at| self.record_cache.get(*at).map(Box::new)).collect();
+        let uncached = revisions.iter().zip(&cached).filter(|(_, found)| found.is_none());
+        let gathered = self.note_failed_read(self.segments.gather(uncached.map(|(at, _)| *at)))?;
+
+        let (mut position, mut value) = (0, Vec::new());
+        for found in &cached {
+            let record = if let Some(record) = found {
+                record.borrowed()
+            } else {
+                let read = self.note_failed_read(gathered.record(position, &mut value))?;
+                let Some(record) = read else { break };
+                position += 1;
+                self.record_cache.insert(&record);
+                record
+            };
+            if visit(record).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn scan(

@@ -4,7 +4,7 @@
 //! nothing refers to its revision any more.
 
 use crate::limits::Limit;
-use crate::mvcc::{Record, Revision};
+use crate::mvcc::{Record, RecordRef, Revision};
 use crate::platform::locks::Mutex;
 
 /// The number of slots, each for one record. Many revisions share a slot, and the record that was
@@ -42,8 +42,8 @@ impl RecordCache {
     }
 
     /// Notes that a record was read, in place of the one in the same slot.
-    pub(super) fn insert(&self, record: &Record) {
-        if Limit::CachedRecordBytes.is_exceeded_by(record.kv.key.len() + record.kv.value.len()) {
+    pub(super) fn insert(&self, record: &RecordRef<'_>) {
+        if Limit::CachedRecordBytes.is_exceeded_by(record.key.len() + record.value.len()) {
             return;
         }
         let mut slots = self.0.lock();
@@ -52,7 +52,7 @@ impl RecordCache {
             slots.resize_with(SLOT_COUNT, Slot::default);
         }
         let (slot, revision) = (&mut slots[slot_of(record.revision)], record.revision);
-        let record = (slot.revision == revision).then(|| Box::new(record.clone()));
+        let record = (slot.revision == revision).then(|| Box::new(record.to_record()));
         *slot = Slot { revision, record };
     }
 }
@@ -84,16 +84,16 @@ mod tests {
             (record(7, 9), record(8, 9), record(9, Limit::CachedRecordBytes.get()));
         let same_slot = record(7 + i64::try_from(SLOT_COUNT).unwrap(), 9);
         assert_eq!(cache.get(first.revision), None);
-        cache.insert(&first);
+        cache.insert(&first.borrowed());
         assert_eq!(cache.get(first.revision), None);
-        for it in [&first, &next, &next, &large, &large] {
-            cache.insert(it);
+        for record in [&first, &next, &next, &large, &large] {
+            cache.insert(&record.borrowed());
         }
         assert_eq!(cache.get(first.revision), Some(first.clone()));
         assert_eq!(cache.get(next.revision), Some(next));
         assert_eq!(cache.get(large.revision), None);
-        cache.insert(&same_slot);
-        cache.insert(&same_slot);
+        cache.insert(&same_slot.borrowed());
+        cache.insert(&same_slot.borrowed());
         assert_eq!(cache.get(first.revision), None);
         assert_eq!(cache.get(same_slot.revision), Some(same_slot.clone()));
         cache.remove(first.revision);

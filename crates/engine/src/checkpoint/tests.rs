@@ -34,6 +34,21 @@ fn records_from(checkpoint: &dyn Checkpoint, from: Revision) -> Vec<Record> {
     records
 }
 
+fn listed(checkpoint: &dyn Checkpoint, revisions: &[Revision]) -> Vec<Record> {
+    let mut records = Vec::new();
+    loop {
+        let before = records.len();
+        let read = checkpoint.get_many(&revisions[before..], &mut |record| {
+            records.push(record.to_record());
+            ControlFlow::Continue(())
+        });
+        read.unwrap();
+        if records.len() == before {
+            return records;
+        }
+    }
+}
+
 #[test]
 fn after_any_writes_copies_and_crashes_it_has_what_was_flushed() {
     let dir = tempfile::tempdir().unwrap();
@@ -73,6 +88,13 @@ fn after_any_writes_copies_and_crashes_it_has_what_was_flushed() {
         let at = record(mix(!step) % (next + 1)).revision;
         assert_eq!(disk.get(at), model.get(at));
         assert_eq!(records_from(&disk, at), records_from(&model, at));
+
+        // A list ends before its first missing record, and those that were read twice come from the cache.
+        let wanted: Vec<_> = (0..step % 24)
+            .map(|turn| record(next.saturating_sub(1 + mix(step + turn) % 40)).revision)
+            .collect();
+        assert_eq!(listed(&disk, &wanted), listed(&model, &wanted), "step {step}");
+
         let summary = |it: &dyn Checkpoint| {
             let mut heads = Vec::new();
             let scanned = it.scan_heads(&mut |head| {

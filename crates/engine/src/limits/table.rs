@@ -61,8 +61,9 @@ limits! {
     GuaranteedResponseBytes = 16 << 10, tiny 0..=64;
     /// How much of a large response is encoded at a time.
     ResponseChunkBytes = 256 << 10, tiny 1..=256;
-    /// A value of this length is a chunk of its own, so that it is not copied.
-    UncopiedValueBytes = 64 << 10, tiny 1..=32;
+    /// In a list of pairs that are this long on average, each value is a chunk of its own, so that it is not copied.
+    /// Shorter ones are read together.
+    UncopiedValueBytes = 64 << 10, tiny 1..=128;
 
     // The key-value store.
 
@@ -122,14 +123,19 @@ limits! {
     BacklogBytes = 32 << 20, tiny 1..=4096;
     /// Waiting batches are combined up to this many bytes. This saves system calls.
     CombinedBatchBytes = 2 << 20, tiny 0..=4096;
-    /// After this many bytes, the writer flushes before its interval is over. The log's syncs would
-    /// have to wait behind a large flush.
+    /// Records are synced once a batch leaves this many bytes of them in the page cache. The log's syncs
+    /// would have to wait behind more. On a slow disk the batches grow, so this does not limit the throughput.
+    UnsyncedBytes = 192 << 10, tiny 1..=4096;
+    /// After this many bytes, the writer flushes before its interval is over, so that the log can be purged.
     UnflushedBytes = 8 << 20, tiny 1..=16_384;
     /// A segment with this many bytes gets no further records. Writes wait while one is copied, and
     /// each keeps two files open.
     SegmentBytes = 32 << 20, tiny 1..=8192;
     /// How many bytes of consecutive records are read, or written, with one system call.
     TransferBytes = 256 << 10, tiny 1..=1024;
+    /// Records of a list that are no further apart than this are read together, because copying the bytes between
+    /// them costs less than another system call.
+    SkippedBytes = 4 << 10, tiny 0..=256;
     /// A shorter value is not worth an attempt to compress it.
     CompressedValueBytes = 128, tiny 0..=64;
     /// Records with more bytes in key and value are not cached. This limits the cache to about 12 MiB.

@@ -59,13 +59,12 @@ pub fn check_records(dir: &Path) -> Result<Option<LogReport>, LogError> {
     }))
 }
 
-/// Opens all segments in order, the last one also for writing if `for_writing` is set.
+/// Opens all segments in order. The owner opens even the full ones for writing, to free their space in steps later.
 fn open_segments(dir: &Path, for_writing: bool) -> Result<Vec<Arc<Segment>>, LogError> {
     let paths = list_files(dir)?.segments;
-    let count = paths.len();
-    let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(count);
-    for (n, path) in paths.into_iter().enumerate() {
-        let segment = Segment::open(path, for_writing && n + 1 == count)?;
+    let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(paths.len());
+    for path in paths {
+        let segment = Segment::open(path, for_writing)?;
         if let Some(previous) = segments.last() {
             let expected = previous.header.sequence + 1;
             if segment.header.sequence != expected {

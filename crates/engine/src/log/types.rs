@@ -88,6 +88,25 @@ impl Default for LogOptions {
     }
 }
 
+impl LogOptions {
+    /// The defaults, with segments and zeros that are up to a sixteenth shorter, by an amount that follows from
+    /// the member's data.
+    ///
+    /// All members log the same entries. With the same sizes they would all begin a segment at the same entry, and
+    /// that write would wait for it. Out of step, the others are a quorum meanwhile.
+    pub fn for_member(ids: MemberIds) -> LogOptions {
+        let defaults = LogOptions::default();
+        let share = u64::from(crc32c::crc32c(&ids.incarnation.0.to_le_bytes()) % 256);
+        let shortened = |bytes: u64| bytes - bytes / 16 * share / 256;
+
+        LogOptions {
+            segment_bytes: shortened(defaults.segment_bytes),
+            zeroed_ahead_bytes: shortened(defaults.zeroed_ahead_bytes),
+            ..defaults
+        }
+    }
+}
+
 /// The first and the last index of the log, and how far it is purged and committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogBounds {

@@ -21,6 +21,25 @@ pub trait RecordSource: Send + Sync {
     /// missing.
     fn get(&self, at: Revision) -> Result<Option<Record>, StoreError>;
 
+    /// Calls `visit` for the first records of a list, in its order, until it returns [`ControlFlow::Break`].
+    /// It ends before a missing record, and may end after any other.
+    ///
+    /// # Errors
+    ///
+    /// As [`RecordSource::get`].
+    fn get_many(
+        &self,
+        revisions: &[Revision],
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        for at in revisions {
+            if self.get(*at)?.is_none_or(|record| visit(record.borrowed()).is_break()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Calls `visit` for each record from the revision `from` to the last one of the transaction
     /// `to_main_inclusive`, ascending, until `visit` returns [`ControlFlow::Break`].
     ///
@@ -134,6 +153,34 @@ impl Records {
         let record = self.source.get(at)?;
         self.pin.check()?;
         record.ok_or_else(missing)
+    }
+
+    /// Calls `visit` for the first records of a list, until it returns [`ControlFlow::Break`] at the latest. Returns
+    /// their number, which is 0 only for an empty list.
+    ///
+    /// # Errors
+    ///
+    /// As [`Records::read`]. What was visited must not be used then.
+    pub fn read_some(
+        &self,
+        revisions: &[Revision],
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<usize, StoreError> {
+        let stored = revisions.iter().take_while(|at| !self.is_in_memory(**at)).count();
+        let mut visited = 0;
+        if stored > 1 {
+            self.source.get_many(&revisions[..stored], &mut |record| {
+                visited += 1;
+                visit(record)
+            })?;
+            self.check()?;
+        }
+
+        if let (0, Some(first)) = (visited, revisions.first()) {
+            let _ = visit(self.read(*first)?.borrowed());
+            visited = 1;
+        }
+        Ok(visited)
     }
 
     /// Fails if the reader has to end.

@@ -11,6 +11,8 @@
 //! Normally its thread runs it to the end, and the functions that it awaits block the thread. In a
 //! simulation, where there is only one thread, it runs as a coroutine.
 
+#[cfg(not(feature = "simulation"))]
+mod freeing;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 #[cfg(not(feature = "simulation"))]
@@ -48,6 +50,8 @@ pub enum InjectedBug {
     ReadIndexBehindState,
     /// A member does not report that a long message is still arriving, so its sender gives up.
     ProgressNotReported,
+    /// A start leaves it to openraft to purge a log that ends before the state.
+    GapBeforeStateKept,
 }
 
 /// Whether this bug is switched on. Without the feature `simulation`, none is.

@@ -17,33 +17,64 @@ pub(crate) mod disk {
     use std::num::NonZeroU64;
     use std::os::unix::fs::{DirBuilderExt, FileExt};
     use std::path::{Path, PathBuf};
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use rustix::buffer::spare_capacity;
     use rustix::fs::{Advice, FsWord, fadvise, fstatfs};
     use rustix::io::{Errno, ReadWriteFlags, pread, preadv2, retry_on_intr};
 
+    use crate::platform::freeing;
+
     /// An open file.
     #[derive(Debug)]
-    pub(crate) struct File(fs::File);
+    pub(crate) struct File {
+        file: fs::File,
+        is_removed: AtomicBool,
+    }
+
+    impl Drop for File {
+        fn drop(&mut self) {
+            if *self.is_removed.get_mut()
+                && let Ok(file) = self.file.try_clone()
+            {
+                freeing::free_gradually(file);
+            }
+        }
+    }
 
     impl File {
-        /// Opens an existing file.
+        fn new(file: fs::File) -> File {
+            File { file, is_removed: AtomicBool::new(false) }
+        }
+
+        /// Opens an existing file. Only its owner may do that for writing.
         pub(crate) fn open(path: &Path, for_writing: bool) -> io::Result<File> {
-            OpenOptions::new().read(true).write(for_writing).open(path).map(File)
+            let file = OpenOptions::new().read(true).write(for_writing).open(path)?;
+            if !for_writing {
+                freeing::announce_reader(&file)?;
+            }
+            Ok(File::new(file))
         }
 
         /// Creates an empty file, or truncates an existing one.
         pub(crate) fn create(path: &Path) -> io::Result<File> {
             let mut options = OpenOptions::new();
-            options.read(true).write(true).create(true).truncate(true).open(path).map(File)
+            options.read(true).write(true).create(true).truncate(true).open(path).map(File::new)
+        }
+
+        /// Removes the file's name. It can be read until it is dropped, and then its space is freed in steps.
+        pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+            fs::remove_file(path)?;
+            self.is_removed.store(true, Ordering::Relaxed);
+            Ok(())
         }
 
         pub(crate) fn length(&self) -> io::Result<u64> {
-            Ok(self.0.metadata()?.len())
+            Ok(self.file.metadata()?.len())
         }
 
         pub(crate) fn read_exact_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
-            self.0.read_exact_at(buffer, at)
+            self.file.read_exact_at(buffer, at)
         }
 
         /// Reads exactly these bytes into a new buffer.
@@ -58,7 +89,7 @@ pub(crate) mod disk {
             let mut bytes = Vec::with_capacity(length);
             while bytes.len() < length {
                 let at = at + bytes.len() as u64;
-                if retry_on_intr(|| pread(&self.0, spare_capacity(&mut bytes), at))? == 0 {
+                if retry_on_intr(|| pread(&self.file, spare_capacity(&mut bytes), at))? == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
@@ -71,9 +102,14 @@ pub(crate) mod disk {
         pub(crate) fn read_cached_at(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
             const TMPFS_MAGIC: FsWord = 0x0102_1994;
             let mut bytes = vec![0; length];
-            match preadv2(&self.0, &mut [IoSliceMut::new(&mut bytes)], at, ReadWriteFlags::NOWAIT) {
+            match preadv2(
+                &self.file,
+                &mut [IoSliceMut::new(&mut bytes)],
+                at,
+                ReadWriteFlags::NOWAIT,
+            ) {
                 Ok(read) if read == length => Ok(bytes),
-                Err(Errno::OPNOTSUPP) if fstatfs(&self.0)?.f_type == TMPFS_MAGIC => {
+                Err(Errno::OPNOTSUPP) if fstatfs(&self.file)?.f_type == TMPFS_MAGIC => {
                     self.read_at(at, length)
                 }
                 _ => Err(io::ErrorKind::WouldBlock.into()),
@@ -83,24 +119,24 @@ pub(crate) mod disk {
         /// Has the kernel read these bytes into the page cache, and does not wait for them.
         pub(crate) fn prefetch(&self, at: u64, length: u64) {
             // Without this hint, later reads only take longer.
-            let _ = fadvise(&self.0, at, NonZeroU64::new(length), Advice::WillNeed);
+            let _ = fadvise(&self.file, at, NonZeroU64::new(length), Advice::WillNeed);
         }
 
         pub(crate) fn write_all_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-            self.0.write_all_at(bytes, at)
+            self.file.write_all_at(bytes, at)
         }
 
         /// Makes the file's content durable, with the metadata that is needed to read it
         /// (fdatasync).
         #[allow(clippy::unused_async, reason = "the simulated one waits")]
         pub(crate) async fn sync_data(&self) -> io::Result<()> {
-            self.0.sync_data()
+            self.file.sync_data()
         }
 
         /// Makes the file's content and metadata durable (fsync), but not its name: see
         /// [`sync_dir`].
         pub(crate) fn sync_all(&self) -> io::Result<()> {
-            self.0.sync_all()
+            self.file.sync_all()
         }
     }
 

@@ -39,7 +39,7 @@ use crate::log::{Log, LogError, MemberIds};
 use crate::logins::Logins;
 use crate::mvcc::{RecordSource, Revision, StoreError};
 use crate::platform::locks::Mutex;
-use crate::platform::{BoundPort, net, threads};
+use crate::platform::{BoundPort, InjectedBug, net, threads};
 use crate::replica::RaftStatus;
 use crate::transport::{Identity, InFlightLimit, PeerServer, Peers, TransportLimits, serve};
 use crate::watch::ChangeListener;
@@ -419,9 +419,9 @@ fn open_data(
     }
     let path = dir.join("log");
     let log = if is_first_start {
-        Log::create(&path, ids, log::LogOptions::default())?
+        Log::create(&path, ids, log::LogOptions::for_member(ids))?
     } else {
-        let (log, recovered) = Log::open(&path, log::LogOptions::default())?;
+        let (log, recovered) = Log::open(&path, log::LogOptions::for_member(ids))?;
         if recovered.ids != ids {
             return Err(StartError::ForeignLog { path, found: recovered.ids });
         }
@@ -511,6 +511,7 @@ async fn finish_snapshot_installation(
     applied_state: &AppliedState,
 ) -> Result<(), LogError> {
     match applied_state.last_applied() {
+        _ if platform::is_injected(InjectedBug::GapBeforeStateKept) => Ok(()),
         Some(applied) if log.bounds().next <= applied.index => {
             log.purge(codec::log_position(&applied)).await
         }

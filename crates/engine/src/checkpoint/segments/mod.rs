@@ -12,6 +12,7 @@
 mod block;
 mod damaged;
 mod format;
+mod gather;
 mod reclaim;
 mod reindex;
 mod salvaged;

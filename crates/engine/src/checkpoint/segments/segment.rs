@@ -13,7 +13,7 @@ use crate::checkpoint::page_cache::{self, ReadAhead};
 use crate::durations::Stopwatch;
 use crate::limits::Limit;
 use crate::mvcc::{Record, RecordHead, Revision, StoreError};
-use crate::platform::disk::{self, File};
+use crate::platform::disk::File;
 use crate::platform::locks::RwLock;
 
 /// No file is larger: a segment ends after the record that fills it.
@@ -86,16 +86,26 @@ impl Layout {
         position.checked_sub(1).map_or(0, |it| self.slots[it].end)..self.slots[position].end
     }
 
+    /// Where a revision would be if those between it and a known position were spread evenly.
+    fn guess_from(&self, known: usize, at: Revision) -> usize {
+        let (count, from) = (self.slots.len(), self.slots[known].revision());
+        let mains = i128::from(self.slots[count - 1].main) - i128::from(self.slots[0].main) + 1;
+        let slots_of = |main: i64| i128::from(main) * count as i128;
+
+        let distance = (slots_of(at.main) - slots_of(from.main)) / mains;
+        let guess = known as i128 + distance + i128::from(at.sub) - i128::from(from.sub);
+        usize::try_from(guess.max(0)).unwrap_or(usize::MAX).min(count - 1)
+    }
+
     /// Some positions, among which a revision has to be. Revisions are spread about evenly, and a
-    /// search from that guess misses the processor's cache far less often than one over all slots.
+    /// search from a corrected guess misses the processor's cache far less often than one over all slots.
     fn window_around(&self, at: Revision) -> Range<usize> {
-        let (Some(first), Some(last)) = (self.slots.first(), self.slots.last()) else {
-            return 0..0;
-        };
         let count = self.slots.len();
-        let offset = u128::from(at.main.clamp(first.main, last.main).abs_diff(first.main));
-        let guess = offset * count as u128 / (u128::from(last.main.abs_diff(first.main)) + 1);
-        let guess = usize::try_from(guess).unwrap_or(0);
+        if count == 0 {
+            return 0..0;
+        }
+
+        let guess = self.guess_from(self.guess_from(0, at), at);
         let (mut window, mut step) = (guess..guess + 1, 4);
         while window.start > 0 && self.slots[window.start].revision() > at {
             (window, step) = (window.start.saturating_sub(step)..window.start, step * 4);
@@ -161,6 +171,10 @@ impl SegmentFile {
 
     fn write(&self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
         self.file.write_all_at(bytes, offset).map_err(failed_to("write", &self.path))
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.file.sync_all().map_err(failed_to("sync", &self.path))
     }
 
     fn damage_error(&self) -> StoreError {
@@ -274,17 +288,25 @@ impl Segment {
         self.layout.read().slots.iter().rfind(|it| it.is_live()).map(|it| it.revision())
     }
 
-    pub(super) fn get(&self, at: Revision) -> Result<Option<Record>, StoreError> {
+    /// Where a record is in the file; `None` if the segment does not have it.
+    pub(super) fn span_of(&self, at: Revision) -> Option<Range<u32>> {
         let layout = self.layout.read();
-        let Some(span) = layout.find(at).map(|it| layout.span(it)) else { return Ok(None) };
-        drop(layout);
+        layout.find(at).map(|position| layout.span(position))
+    }
+
+    /// Reads bytes of the records for a reader that jumps through the file.
+    pub(super) fn read_span(&self, span: Range<u32>) -> Result<Vec<u8>, StoreError> {
         let (offset, length) = (span.start.into(), span.len() as u64);
         let timing = page_cache::may_wait().then(|| self.reads.begin());
         if timing.is_some() {
             self.read_ahead.request_blocks(&self.records.file, offset, length);
         }
-        let bytes = self.records.read(offset, length)?;
-        drop(timing);
+        self.records.read(offset, length)
+    }
+
+    pub(super) fn get(&self, at: Revision) -> Result<Option<Record>, StoreError> {
+        let Some(span) = self.span_of(at) else { return Ok(None) };
+        let bytes = self.read_span(span)?;
         let stored = self.decode(at, &bytes)?;
         // The key and the value share one allocation.
         let mut both = Vec::with_capacity(stored.head.key.len() + stored.head.value_bytes);
@@ -295,7 +317,11 @@ impl Segment {
         Ok(Some(Record { revision: at, kv, tombstone: stored.head.tombstone }))
     }
 
-    fn decode<'a>(&self, at: Revision, bytes: &'a [u8]) -> Result<StoredRecord<'a>, StoreError> {
+    pub(super) fn decode<'a>(
+        &self,
+        at: Revision,
+        bytes: &'a [u8],
+    ) -> Result<StoredRecord<'a>, StoreError> {
         StoredRecord::decode(at, bytes).ok_or_else(|| {
             let path = self.records.path.display();
             StoreError::Damaged(format!("revision {} in {path} has a wrong checksum", at.main))
@@ -412,16 +438,20 @@ impl Segment {
     }
 
     pub(super) fn sync(&self) -> Result<(), StoreError> {
-        [&self.records, &self.index]
-            .iter()
-            .try_for_each(|it| it.file.sync_all().map_err(failed_to("sync", &it.path)))
+        self.records.sync()?;
+        self.index.sync()
+    }
+
+    /// Writes the records to the disk ahead of [`Segment::sync`], which then has less to do at once.
+    pub(super) fn sync_records(&self) -> Result<(), StoreError> {
+        self.records.sync()
     }
 
     /// Removes the files. Reads that are under way continue, because the files are open.
     pub(super) fn unlink(&self) -> Result<(), StoreError> {
-        [&self.records, &self.index]
-            .iter()
-            .try_for_each(|it| disk::remove_file(&it.path).map_err(failed_to("remove", &it.path)))
+        [&self.records, &self.index].iter().try_for_each(|SegmentFile { file, path }| {
+            file.remove(path).map_err(failed_to("remove", path))
+        })
     }
 }
 

@@ -16,7 +16,7 @@ use crate::platform::disk;
 use crate::platform::locks::RwLock;
 
 /// A copy is synced after this many bytes, because the log's syncs wait behind a large one.
-const COPY_SYNC_BYTES: u64 = 4 << 20;
+const COPY_SYNC_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(in crate::checkpoint) struct SegmentWriter {
@@ -32,6 +32,8 @@ pub(in crate::checkpoint) struct SegmentWriter {
     /// The segments that were replaced since the last commit.
     replaced: Vec<Arc<Segment>>,
     has_new_files: bool,
+    /// The bytes of records that were appended since the last sync.
+    unsynced_bytes: usize,
 }
 
 impl SegmentWriter {
@@ -72,6 +74,7 @@ impl SegmentWriter {
             changed: BTreeMap::new(),
             replaced: Vec::new(),
             has_new_files: false,
+            unsynced_bytes: 0,
         };
         Ok((writer, segments))
     }
@@ -81,9 +84,17 @@ impl SegmentWriter {
         let (mut buffer, mut encoded) = (AppendBuffer::default(), Vec::new());
         for record in records.iter() {
             check_size(record.revision, record.encoded_len())?;
-            self.add(&StoredRecord::encode(&record, &mut encoded), &mut buffer)?;
+            let stored = StoredRecord::encode(&record, &mut encoded);
+            self.unsynced_bytes += stored.bytes.len();
+            self.add(&stored, &mut buffer)?;
         }
-        self.append_buffer(&mut buffer)
+        self.append_buffer(&mut buffer)?;
+
+        if Limit::UnsyncedBytes.is_reached_by(self.unsynced_bytes) {
+            self.unsynced_bytes = 0;
+            self.segments.list().last().map_or(Ok(()), |last| last.sync_records())?;
+        }
+        Ok(())
     }
 
     /// As [`SegmentWriter::append`], for records that are imported.
@@ -214,7 +225,7 @@ impl SegmentWriter {
                     copy.append(&mut buffer)?;
                     if copy.lengths().records >= synced_bytes + COPY_SYNC_BYTES {
                         synced_bytes = copy.lengths().records;
-                        copy.sync()?;
+                        copy.sync_records()?;
                     }
                 }
                 Ok(ControlFlow::Continue(()))
@@ -232,6 +243,7 @@ impl SegmentWriter {
         update_catalog: impl FnOnce(Vec<(u64, Option<Lengths>)>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         self.changed.values().try_for_each(|it| it.sync())?;
+        self.unsynced_bytes = 0;
         if std::mem::take(&mut self.has_new_files) {
             sync_dir(&self.dir)?;
         }

@@ -308,6 +308,11 @@ impl File {
         })
     }
 
+    #[allow(clippy::unused_self, reason = "the same signature as in `system.rs`")]
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        remove_entry(path)
+    }
+
     fn with_disk<T>(
         &self,
         operation: impl FnOnce(&mut Disk, u64) -> io::Result<T>,
