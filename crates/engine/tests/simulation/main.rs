@@ -22,6 +22,7 @@ mod cluster;
 mod distance;
 mod history;
 mod hung_disks;
+mod interrupted_snapshot;
 mod lease_holder;
 mod liveness;
 mod narrow_links;
