@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use quorate_engine::apply::State;
 use quorate_engine::log::{Entry, Log, LogOptions};
 use quorate_engine::platform::InjectedBug;
 use quorate_engine::platform::simulated::disk::{self, Crash};
@@ -38,7 +39,7 @@ fn set_apart(one: MemberId, other: MemberId, is_apart: bool) {
 }
 
 fn applied(node: &RaftNode) -> u64 {
-    node.read(|state| state.last_applied()).map_or(0, |entry| entry.index)
+    node.read(State::last_applied).map_or(0, |entry| entry.index)
 }
 
 /// Repeats the last entry of a stopped member's log in this term, unless the purge has reached the disk.
