@@ -75,6 +75,11 @@ func (l tail) besideUpdates(phase string, work func()) {
 
 func (l tail) beside(phase string, task errand, work func()) {
 	defer l.profile(phase)()
+	// After a failed write, the watchers would wait for its event for ever.
+	maxPhase := 2*time.Minute + writePhaseWrites*time.Second/time.Duration(*rate)
+	overdue := time.AfterFunc(maxPhase, func() { l.fail(fmt.Errorf("%s takes over %v; try a lower -rate", phase, maxPhase)) })
+	defer overdue.Stop()
+
 	finish := l.startBystander(task)
 	before := l.sum((*process).cpuSeconds)
 	work()

@@ -44,6 +44,14 @@ impl UnreadPairs {
     pub fn bytes(&self) -> usize {
         self.lists.values().map(|it| it.encoded_keys.len() + it.field_bytes).sum()
     }
+
+    /// The memory that they take until they are sent.
+    pub fn held_bytes(&self) -> usize {
+        self.lists
+            .values()
+            .map(|list| list.encoded_keys.len() + size_of_val(&list.revisions[..]))
+            .sum()
+    }
 }
 
 impl PartialEq for UnreadPairs {

@@ -105,26 +105,29 @@ impl ReadRequest for RangeRequest {
             return ReadCost { keys: 1, memory: 0 };
         }
         let range = store.summary(&key_range(&self.key, &self.range_end));
-        if self.count_only || range.keys == 0 {
+        // Deleted keys may have to be visited, but take no memory.
+        let found =
+            range.without_deleted_at(if self.revision > 0 { self.revision } else { i64::MAX });
+        if self.count_only || found.keys == 0 {
             return ReadCost { keys: range.keys, memory: 0 };
         }
-        let limit = usize::try_from(self.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+
+        let limit =
+            usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let noted_bytes = if self.keys_only {
-            range.key_bytes / range.keys + PAIR_OVERHEAD_BYTES
+            found.key_bytes / found.keys + PAIR_OVERHEAD_BYTES
         } else {
             size_of::<Revision>()
         };
         let (keys, sorted_bytes) = match self.sort_target() {
             SortTarget::Key => (range.keys, 0),
             SortTarget::Value => {
-                (cost_of_values(range), size_of::<SortItem<'_>>() + range.record_bytes / range.keys)
+                (cost_of_values(range), size_of::<SortItem<'_>>() + found.record_bytes / found.keys)
             }
             _ => (range.keys, size_of::<SortItem<'_>>()),
         };
-        // Deleted keys may have to be visited, but take no memory.
-        let found = range.most_keys_at(if self.revision > 0 { self.revision } else { i64::MAX });
-        let memory =
-            found.min(limit) * noted_bytes + found.min(limit.saturating_mul(2)) * sorted_bytes;
+        let memory = found.keys.min(limit) * noted_bytes
+            + found.keys.min(limit.saturating_mul(2)) * sorted_bytes;
         ReadCost { keys, memory }
     }
 

@@ -223,7 +223,7 @@ async fn remove_segments(dir: &Path, shared: &LogShared, mut removals: Queue<Arc
         if shared.check_open().is_err_and(|error| !matches!(error, LogError::Closed)) {
             return;
         }
-        if let Err(error) = segment.file.remove(&segment.path) {
+        if let Err(error) = disk::remove_file(&segment.path) {
             // This does no harm, because the next start tries again.
             let path = segment.path.display();
             tracing::warn!(%path, %error, "a purged segment of the log cannot be removed");
@@ -233,6 +233,7 @@ async fn remove_segments(dir: &Path, shared: &LogShared, mut removals: Queue<Arc
             shared.fail(error);
             return;
         }
+        segment.file.mark_removed();
     }
 }
 

@@ -8,9 +8,10 @@
 //! somebody has made as a copy, or if a reader has [announced](announce_reader) itself.
 
 use std::collections::VecDeque;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -36,13 +37,12 @@ pub(super) fn free_gradually(file: File) {
 }
 
 /// Keeps a file whole for as long as it is open here, even if its owner removes it.
-pub(super) fn announce_reader(file: &File) -> io::Result<()> {
-    match file.try_lock_shared() {
-        // Its owner has removed it since it was opened, and is shortening it.
-        Err(TryLockError::WouldBlock) => Err(io::ErrorKind::NotFound.into()),
-        // On a file system without locks, the owner gets none either, and shortens nothing.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
-    }
+pub(super) fn announce_reader(file: &File, path: &Path) -> io::Result<()> {
+    // On a file system without locks, the owner gets none either, and shortens nothing.
+    let _ = file.try_lock_shared();
+
+    // Its owner may have removed it since it was opened, and have begun to shorten it.
+    path.metadata().map(drop)
 }
 
 fn run(removed_files: &Receiver<File>) {
@@ -101,7 +101,6 @@ fn pause_beside(backlog_bytes: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::Path;
 
     use super::*;
 
@@ -137,7 +136,7 @@ mod tests {
         let path = dir.path().join("segment");
         let keepers: [&dyn Fn(&File); 2] =
             [&|_| fs::hard_link(&path, dir.path().join("copy")).unwrap(), &|reader| {
-                announce_reader(reader).unwrap();
+                announce_reader(reader, &path).unwrap();
             }];
 
         for keep in keepers {
@@ -157,7 +156,10 @@ mod tests {
 
         let mut backlog = Backlog::default();
         backlog.add(owned);
-        assert_eq!(announce_reader(&reader).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(announce_reader(&reader, &path).unwrap_err().kind(), io::ErrorKind::NotFound);
+
+        while backlog.take_step().is_some() {}
+        assert_eq!(announce_reader(&reader, &path).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]

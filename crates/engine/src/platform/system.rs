@@ -51,7 +51,7 @@ pub(crate) mod disk {
         pub(crate) fn open(path: &Path, for_writing: bool) -> io::Result<File> {
             let file = OpenOptions::new().read(true).write(for_writing).open(path)?;
             if !for_writing {
-                freeing::announce_reader(&file)?;
+                freeing::announce_reader(&file, path)?;
             }
             Ok(File::new(file))
         }
@@ -62,11 +62,10 @@ pub(crate) mod disk {
             options.read(true).write(true).create(true).truncate(true).open(path).map(File::new)
         }
 
-        /// Removes the file's name. It can be read until it is dropped, and then its space is freed in steps.
-        pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-            fs::remove_file(path)?;
+        /// Has the file's space freed in steps once this is dropped. No start may need the file any more, even if a
+        /// power loss brings its name back.
+        pub(crate) fn mark_removed(&self) {
             self.is_removed.store(true, Ordering::Relaxed);
-            Ok(())
         }
 
         pub(crate) fn length(&self) -> io::Result<u64> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{RequestOp, TxnRequest};
+use tokio::time::{Instant, timeout_at};
 
 use super::memory_budget::{FLOOR_BYTES, Reservation};
 use crate::api::connection::Connection;
@@ -72,11 +73,11 @@ impl<R: Replica> Api<R> {
         caller: Option<&Caller>,
         request: &TxnRequest,
     ) -> Result<Option<Reservation>, ApiError> {
-        let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
-        if bytes > self.response_memory.total_bytes()
-            && self.is_too_large(caller, without_writes(request)).await
-        {
-            return Err(ApiError::ResponseTooLarge);
+        let deadline = Instant::now() + self.options().request_timeout() / 2;
+        let mut bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
+        if bytes > self.response_memory.total_bytes() {
+            let tried = timeout_at(deadline, self.try_branches(caller, request)).await;
+            bytes = tried.map_err(|_| ApiError::TooManyLargeResponses)??;
         }
 
         let is_small = !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
@@ -86,7 +87,31 @@ impl<R: Replica> Api<R> {
         }
 
         let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
-        Ok(tokio::time::timeout(self.options().request_timeout() / 2, memory).await.ok())
+        Ok(timeout_at(deadline, memory).await.ok())
+    }
+
+    /// The memory for the reads of the larger branch. Both are tried, because another write may come first.
+    async fn try_branches(
+        self: &Arc<Self>,
+        caller: Option<&Caller>,
+        request: &TxnRequest,
+    ) -> Result<usize, ApiError> {
+        self.replica().read_barrier().await?;
+
+        let TxnRequest { success, failure, .. } = without_writes(request);
+        let mut most_bytes = 0;
+        for reads in [success, failure] {
+            match self
+                .try_read(caller, TxnRequest { success: reads, ..TxnRequest::default() })
+                .await
+            {
+                Ok(bytes) => most_bytes = most_bytes.max(bytes),
+                // If this branch is taken, the transaction fails in the same way before it writes.
+                Err(ApiError::Compacted | ApiError::FutureRevision) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(most_bytes)
     }
 
     /// Adds the memory for sending it to the answer of a write. This cannot be refused, because the

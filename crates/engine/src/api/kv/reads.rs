@@ -95,15 +95,16 @@ impl<R: Replica> Api<R> {
         Ok(answer)
     }
 
-    /// Whether the pairs of a request are too many for any response, in the present state. This takes a whole search.
-    pub(in crate::api) async fn is_too_large<Q: ReadRequest>(
+    /// Searches the pairs of a request in the present state, only to learn the memory that they take.
+    pub(in crate::api) async fn try_read<Q: ReadRequest>(
         self: &Arc<Self>,
         caller: Option<&Caller>,
         request: Q,
-    ) -> bool {
+    ) -> Result<usize, ApiError> {
         let read = Read { call: "Txn", key: &Bytes::new(), caller, is_counted: false };
         let mut memory = Memory::Large(self.response_memory.charge(0));
-        matches!(self.find_pairs(read, request, &mut memory).await, Err(ApiError::ResponseTooLarge))
+        let (answer, _) = self.find_pairs(read, request, &mut memory).await?;
+        Ok(held_bytes(&answer))
     }
 
     /// Returns the answer with the request. Exchanges `memory` if the search needs more.
@@ -153,7 +154,13 @@ impl<R: Replica> Api<R> {
             })?;
             Ok((client.sync_scope(|| api.answer(read, &request, &view))?, request))
         });
-        answer.await
+        let (answer, request) = answer.await?;
+
+        // What the estimate or a sort has taken beyond the pairs must not stay reserved for a slow client.
+        if let Memory::Large(reserved) = memory {
+            reserved.resize(reserved.amount().min(held_bytes(&answer) + BUFFER_BYTES));
+        }
+        Ok((answer, request))
     }
 
     /// Answers a request and counts it. Logs it if it takes long.
@@ -177,6 +184,10 @@ impl<R: Replica> Api<R> {
         }
         answer
     }
+}
+
+fn held_bytes<T>(answer: &Answer<T>) -> usize {
+    answer.1.as_ref().map_or(0, |unread| unread.held_bytes())
 }
 
 fn is_storage_failure<T>(answer: &Result<T, ApiError>) -> bool {

@@ -13,7 +13,7 @@ use crate::checkpoint::page_cache::{self, ReadAhead};
 use crate::durations::Stopwatch;
 use crate::limits::Limit;
 use crate::mvcc::{Record, RecordHead, Revision, StoreError};
-use crate::platform::disk::File;
+use crate::platform::disk::{self, File};
 use crate::platform::locks::RwLock;
 
 /// No file is larger: a segment ends after the record that fills it.
@@ -449,9 +449,11 @@ impl Segment {
 
     /// Removes the files. Reads that are under way continue, because the files are open.
     pub(super) fn unlink(&self) -> Result<(), StoreError> {
-        [&self.records, &self.index].iter().try_for_each(|SegmentFile { file, path }| {
-            file.remove(path).map_err(failed_to("remove", path))
-        })
+        for SegmentFile { file, path } in [&self.records, &self.index] {
+            disk::remove_file(path).map_err(failed_to("remove", path))?;
+            file.mark_removed();
+        }
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ use super::key_history::KeyHistory;
 use super::leaf::Leaf;
 use crate::limits::Limit;
 use crate::mvcc::range::{Direction, KeyBounds};
-use crate::mvcc::revision::RecordHead;
+use crate::mvcc::revision::{RECORD_OVERHEAD_BYTES, RecordHead};
 
 /// What is known about some keys without visiting them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,9 +104,21 @@ impl Summary {
         (self.all_live_from..self.all_live_until).contains(&main).then_some(self.keys)
     }
 
-    /// At most this many of the keys exist at the revision `main`.
-    pub fn most_keys_at(&self, main: i64) -> usize {
-        self.count_at(main).unwrap_or(self.keys)
+    /// The same without the deleted keys in its three sizes, unless some of them may exist at the revision `main`.
+    #[must_use]
+    pub fn without_deleted_at(self, main: i64) -> Summary {
+        if self.stable_since > main {
+            return self;
+        }
+
+        let tombstone_bytes = self.key_bytes - self.live_key_bytes
+            + (self.keys - self.live_keys) * RECORD_OVERHEAD_BYTES;
+        Summary {
+            keys: self.live_keys,
+            key_bytes: self.live_key_bytes,
+            record_bytes: self.record_bytes.saturating_sub(tombstone_bytes),
+            ..self
+        }
     }
 
     /// Adds a record to the history of one of these keys.

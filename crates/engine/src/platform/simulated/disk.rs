@@ -309,9 +309,7 @@ impl File {
     }
 
     #[allow(clippy::unused_self, reason = "the same signature as in `system.rs`")]
-    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        remove_entry(path)
-    }
+    pub(crate) fn mark_removed(&self) {}
 
     fn with_disk<T>(
         &self,

@@ -2,7 +2,8 @@
 
 use futures_util::future::join_all;
 use quorate_engine::api::ApiOptions;
-use quorate_engine::apply::{NO_QUOTA, Operation};
+use quorate_engine::apply::{NO_QUOTA, Operation, ReadRequest};
+use quorate_engine::replica::Replica;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::range_request::SortTarget;
 use quorate_io::proto::etcdserverpb::request_op::Request;
@@ -38,6 +39,12 @@ async fn deleted_keys_do_not_count_towards_a_response_unless_it_reads_their_revi
     client.put(put("k", "")).await.unwrap();
     assert_eq!(client.range(keys.clone()).await.unwrap().into_inner().kvs.len(), 1);
     client.txn(put_and_read(&keys)).await.unwrap();
+
+    // The estimate follows the one key that is left, however large its value is.
+    client.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
+    let sorted = RangeRequest { sort_target: SortTarget::Value.into(), ..keys.clone() };
+    let estimate = served.replica.read(|state| sorted.cost(&state.kv)).memory;
+    assert_eq!(estimate >> 10, 1 << 10);
 
     let former = RangeRequest { revision: deleted.header.unwrap().revision - 1, ..keys };
     assert_eq!(client.range(former).await.unwrap_err().code(), Code::ResourceExhausted);
@@ -76,8 +83,11 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
     assert!(keys.kvs.iter().map(|it| &it.key).eq(pairs.iter().map(|it| &it.key)));
 
     let sorted = RangeRequest { sort_target: SortTarget::Value.into(), ..all };
-    let refusal = client.txn(put_and_read(&sorted)).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    let other_branch =
+        TxnRequest { failure: put_and_read(&sorted).success, ..TxnRequest::default() };
+    for txn in [put_and_read(&sorted), other_branch] {
+        assert_eq!(client.txn(txn).await.unwrap_err().code(), Code::ResourceExhausted);
+    }
     assert_eq!(client.range(get("x")).await.unwrap().into_inner().count, 0);
     let refusal = client.range(sorted.clone()).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
