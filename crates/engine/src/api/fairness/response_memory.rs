@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{RequestOp, TxnRequest};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::memory_budget::{FLOOR_BYTES, Reservation};
 use crate::api::connection::Connection;
@@ -73,10 +74,10 @@ impl<R: Replica> Api<R> {
         caller: Option<&Caller>,
         request: &TxnRequest,
     ) -> Result<Option<Reservation>, ApiError> {
-        let deadline = Instant::now() + self.options().request_timeout() / 2;
+        let (begun, patience) = (Clock.monotonic(), self.options().request_timeout() / 2);
         let mut bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
         if bytes > self.response_memory.total_bytes() {
-            let tried = timeout_at(deadline, self.try_branches(caller, request)).await;
+            let tried = timeout(patience, self.try_branches(caller, request)).await;
             bytes = tried.map_err(|_| ApiError::TooManyLargeResponses)??;
         }
 
@@ -87,7 +88,8 @@ impl<R: Replica> Api<R> {
         }
 
         let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
-        Ok(timeout_at(deadline, memory).await.ok())
+        let patience_left = patience.saturating_sub(Clock.monotonic().since(begun));
+        Ok(timeout(patience_left, memory).await.ok())
     }
 
     /// The memory for the reads of the larger branch. Both are tried, because another write may come first.
