@@ -136,18 +136,19 @@ impl<R: Replica> LeaseService<R> {
         let time_to_live = self.0.replica().lease_time_to_live(id).await?;
         // As in etcd, a TTL of -1 means that the lease does not exist.
         let (ttl, granted_ttl) = time_to_live.unwrap_or((-1, 0));
-        let keys = |state: &apply::State| -> Result<Vec<Bytes>, ApiError> {
+
+        // A copy of the lease shares its keys, so writes do not wait while those are listed.
+        let readable_lease = |state: &apply::State| -> Result<_, ApiError> {
             state.auth().check_leases(caller, KeyAccess::Read, state.lease(id))?;
-            Ok(state.lease(id).into_iter().flat_map(apply::Lease::keys).cloned().collect())
+            Ok(state.lease(id).cloned())
         };
         let wants_keys = request.keys && time_to_live.is_some();
-        let key_bytes = |state: &apply::State| {
-            let keys = state.lease(id).into_iter().flat_map(apply::Lease::keys);
-            keys.map(|it| it.len() + size_of::<Bytes>()).sum()
-        };
-        let memory =
-            self.reserve(if wants_keys { self.0.replica().read(key_bytes) } else { 0 }).await?;
-        let keys = if wants_keys { self.0.replica().read(keys)? } else { Vec::new() };
+        let lease = if wants_keys { self.0.replica().read(readable_lease)? } else { None };
+
+        let attached = || lease.iter().flat_map(apply::Lease::keys);
+        let key_bytes = attached().map(|key| key.len() + size_of::<Bytes>()).sum();
+        let memory = self.reserve(key_bytes).await?;
+        let keys = attached().cloned().collect();
         let header = Some(self.0.current_header());
         Ok((LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }, memory))
     }

@@ -103,8 +103,37 @@ pub(super) fn covers<'a>(sets: impl Iterator<Item = &'a KeySet>, range: &'a KeyR
     false
 }
 
+/// Whether each of some keys is in one of the sets. `first_from` returns the first of them that is not before its argument.
+/// It is called once for each interval that has keys, so their number does not matter.
+pub(super) fn covers_keys<'a>(
+    sets: &[&KeySet],
+    first_from: impl Fn(&[u8]) -> Option<&'a Bytes>,
+) -> bool {
+    let Some(mut uncovered) = first_from(b"") else { return true };
+    let next_interval = |set: usize, key: &[u8]| {
+        sets[set].intervals_from(key).first().map(|(start, end)| Reverse((start, end, set)))
+    };
+
+    let mut by_start: BinaryHeap<_> =
+        (0..sets.len()).filter_map(|set| next_interval(set, uncovered)).collect();
+    while let Some(Reverse((start, end, set))) = by_start.pop()
+        && start <= uncovered
+    {
+        let End::Before(end) = end else { return true };
+        if end > uncovered {
+            let Some(next) = first_from(end) else { return true };
+            uncovered = next;
+        }
+        by_start.extend(next_interval(set, uncovered));
+    }
+    false
+}
+
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+
     use proptest::collection::vec;
     use proptest::proptest;
 
@@ -119,11 +148,31 @@ mod tests {
         KeyRange::new(key(from), if to == 0 { Bytes::from_static(&[0]) } else { key(to) })
     }
 
+    fn covers_and_searches(sets: &[KeySet], keys: &BTreeSet<Bytes>) -> (bool, usize) {
+        let searches = Cell::new(0);
+        let is_covered = covers_keys(&sets.iter().collect::<Vec<_>>(), |from| {
+            searches.update(|count| count + 1);
+            keys.range(Bytes::copy_from_slice(from)..).next()
+        });
+        (is_covered, searches.get())
+    }
+
+    #[test]
+    fn the_keys_of_a_lease_are_searched_once_for_each_permission() {
+        let sets = [KeySet::new([(0, 1000), (2000, 3000)].map(span).into_iter())];
+        let mut keys: BTreeSet<_> = (0..1000).chain(2000..3000).map(key).collect();
+        assert_eq!(covers_and_searches(&sets, &keys), (true, 3));
+
+        keys.insert(key(1000));
+        assert_eq!(covers_and_searches(&sets, &keys), (false, 2));
+    }
+
     proptest! {
         #[test]
         fn a_range_is_covered_if_each_of_its_keys_is_granted(
             roles in vec(vec((0..12_u32, 0..12_u32), 0..4), 0..5),
             asked in (0..12_u32, 0..12_u32),
+            attached in vec(0..13_u32, 0..5),
         ) {
             let has = |(from, to): (u32, u32), number| from <= number && (to == 0 || number < to);
             let is_granted = |number| roles.iter().flatten().any(|granted| has(*granted, number));
@@ -132,6 +181,9 @@ mod tests {
 
             assert_eq!(covers(sets.iter(), &span(asked)), wanted.all(is_granted));
             assert_eq!(covers(sets.iter(), &KeyRange::One(key(asked.0))), is_granted(asked.0));
+
+            let keys = attached.iter().copied().map(key).collect();
+            assert_eq!(covers_and_searches(&sets, &keys).0, attached.into_iter().all(is_granted));
         }
     }
 

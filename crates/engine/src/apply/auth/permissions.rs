@@ -76,12 +76,9 @@ impl AuthStore {
         self.check(caller, |roles| {
             // The roles are looked up once, and not at all for a put without a lease.
             let sets = LazyCell::new(|| self.key_sets(roles, access).collect::<Vec<_>>());
-            let grants = |range| key_set::covers(sets.iter().copied(), &range);
-            leases.into_iter().all(|lease| {
-                // The keys usually lie within one permission, and then their number does not matter.
-                lease.key_span().is_none_or(grants)
-                    || lease.keys().all(|key| grants(KeyRange::One(key.clone())))
-            })
+            leases
+                .into_iter()
+                .all(|lease| key_set::covers_keys(&sets, |from| lease.first_key_from(from)))
         })
     }
 
