@@ -6,8 +6,7 @@
 //!
 //! Source: etcd's `lease/lessor.go`.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -51,10 +50,9 @@ impl Lease {
         self.attachment_bytes += memory_cost::of_attachment(key);
     }
 
-    /// The smallest range that contains all attached keys; `None` if there are none.
-    pub(super) fn key_span(&self) -> Option<KeyRange> {
-        let to = [&self.keys.last()?[..], &[0]].concat().into();
-        Some(KeyRange::Span { from: self.keys.first()?.clone(), to })
+    /// The first attached key that is not before this one.
+    pub(super) fn first_key_from(&self, key: &[u8]) -> Option<&Bytes> {
+        self.keys.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next()
     }
 }
 
@@ -68,8 +66,8 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// The leases with these TTLs, by ID, and with their keys in a store that was just opened.
-    pub(super) fn open(ttls: BTreeMap<i64, i64>, store: &StoreView) -> Leases {
+    /// The leases with these ascending IDs and their TTLs, and with their keys in a store that was just opened.
+    pub(super) fn open(ttls: Vec<(i64, i64)>, store: &StoreView) -> Leases {
         let mut leases = Leases::default();
         if ttls.is_empty() {
             return leases;

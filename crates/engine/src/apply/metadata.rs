@@ -116,26 +116,30 @@ impl State {
     ) -> Result<State, OpenStateError> {
         let mut stored: Option<StoredState> = None;
         let mut auth: Option<AuthData> = None;
-        let mut ttls = BTreeMap::new();
+        let mut ttls = Vec::new();
         let (mut members, mut alarms) = (Members::default(), Alarms::default());
         for (name, value) in metadata {
             if name == STATE_NAME {
-                stored = Some(decode_item(&name, value)?);
+                stored = Some(decode_item(&name, &value)?);
             } else if name == MEMBERS_NAME {
-                members = decode_item::<StoredMembers>(&name, value)?.into_members();
+                members = decode_item::<StoredMembers>(&name, &value)?.into_members();
             } else if name == ALARMS_NAME {
-                alarms = decode_item::<StoredAlarms>(&name, value)?.into_alarms();
+                alarms = decode_item::<StoredAlarms>(&name, &value)?.into_alarms();
             } else if name == AUTH_NAME {
-                auth = Some(decode_item(&name, value)?);
+                auth = Some(decode_item(&name, &value)?);
             } else if let Some(id) = name.strip_prefix(LEASE_NAME_PREFIX) {
                 let id = id.try_into().map(i64::from_be_bytes);
                 let id = id.map_err(|_| damage_error(&name, "its name has no lease ID"))?;
-                let StoredLease { ttl } = decode_item(&name, value)?;
-                if ttls.insert(id, ttl).is_some() {
-                    return Err(damage_error(&name, "the lease is there twice"));
-                }
+                let StoredLease { ttl } = decode_item(&name, &value)?;
+                ttls.push((id, ttl));
             }
         }
+
+        ttls.sort_unstable();
+        if let Some([(id, _), _]) = ttls.array_windows().find(|[left, right]| left.0 == right.0) {
+            return Err(damage_error(&lease_item_name(*id), "the lease is there twice"));
+        }
+
         let Some(stored) = stored else {
             let is_empty = members == Members::default()
                 && alarms == Alarms::default()
@@ -187,8 +191,9 @@ impl State {
             metadata.push((Bytes::from_static(AUTH_NAME), Some(self.encode_auth())));
         }
         for id in dirty.leases {
-            metadata
-                .push((lease_item_name(id), self.leases.get(id).map(|it| encode_lease(it.ttl()))));
+            let stored = self.leases.get(id).map(|lease| StoredLease { ttl: lease.ttl() });
+            let value = stored.map(|lease| lease.encode_to_vec().into());
+            metadata.push((lease_item_name(id), value));
         }
         let records = self.kv.take_new_records();
         let removed = self.kv.take_deletable(max_removed);
@@ -206,9 +211,7 @@ impl State {
         if self.format >= AUTH_FORMAT {
             metadata.push((Bytes::from_static(AUTH_NAME), self.encode_auth()));
         }
-        metadata.extend(
-            self.leases.iter().map(|it| (lease_item_name(it.id()), encode_lease(it.ttl()))),
-        );
+        metadata.extend(lease_items(self.leases.iter().map(|lease| (lease.id(), lease.ttl()))));
         metadata
     }
 
@@ -279,9 +282,8 @@ impl RestoredState {
         if format >= AUTH_FORMAT {
             metadata.push((Bytes::from_static(AUTH_NAME), self.auth.encode_to_vec().into()));
         }
-        for (&id, &ttl) in &self.leases {
-            metadata.push((lease_item_name(id), encode_lease(ttl.clamp(1, MAX_TTL_SECONDS))));
-        }
+        let ttls = self.leases.iter().map(|(&id, ttl)| (id, (*ttl).clamp(1, MAX_TTL_SECONDS)));
+        metadata.extend(lease_items(ttls));
         metadata
     }
 }
@@ -292,25 +294,36 @@ impl RestoredState {
 ///
 /// [`OpenStateError::Damaged`].
 pub fn decode_snapshot_metadata(head: Bytes) -> Result<Vec<(Bytes, Bytes)>, OpenStateError> {
-    // The items are copied, so that they do not keep the whole buffer of the snapshot alive.
-    let copy = |it: Bytes| Bytes::copy_from_slice(&it);
-    let head: SnapshotHead = decode_item(b"snapshot", head)?;
-    Ok(head
-        .items
-        .into_iter()
-        .map(|MetadataItem { name, value }| (copy(name), copy(value)))
-        .collect())
+    let head = SnapshotHead::decode(head);
+    let head = head.map_err(|error| damage_error(b"snapshot", &error.to_string()))?;
+    Ok(head.items.into_iter().map(|MetadataItem { name, value }| (name, value)).collect())
 }
 
 fn lease_item_name(id: i64) -> Bytes {
     let mut name = BytesMut::with_capacity(LEASE_NAME_PREFIX.len() + 8);
-    name.extend_from_slice(LEASE_NAME_PREFIX);
-    name.extend_from_slice(&id.to_be_bytes());
+    put_lease_item_name(id, &mut name);
     name.freeze()
 }
 
-fn encode_lease(ttl: i64) -> Bytes {
-    StoredLease { ttl }.encode_to_vec().into()
+fn put_lease_item_name(id: i64, buffer: &mut BytesMut) {
+    buffer.extend_from_slice(LEASE_NAME_PREFIX);
+    buffer.extend_from_slice(&id.to_be_bytes());
+}
+
+/// The items of the leases with these IDs and TTLs. They share one allocation.
+fn lease_items(
+    ttls: impl ExactSizeIterator<Item = (i64, i64)>,
+) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let longest_value = StoredLease { ttl: MAX_TTL_SECONDS }.encoded_len();
+    let mut buffer =
+        BytesMut::with_capacity(ttls.len() * (LEASE_NAME_PREFIX.len() + 8 + longest_value));
+
+    ttls.map(move |(id, ttl)| {
+        put_lease_item_name(id, &mut buffer);
+        let name = buffer.split().freeze();
+        buffer.extend_from_slice(&StoredLease { ttl }.encode_to_vec());
+        (name, buffer.split().freeze())
+    })
 }
 
 /// The revisions from the compacted to the current one. Both are 0 if the metadata lacks them, which
@@ -321,7 +334,8 @@ pub(crate) fn stored_history(metadata: &[(Bytes, Bytes)]) -> RangeInclusive<i64>
     stored.compacted..=stored.revision
 }
 
-fn decode_item<T: Message + Default>(name: &[u8], value: Bytes) -> Result<T, OpenStateError> {
+/// The result shares no memory with `value`, which may be a small part of a snapshot's buffer.
+fn decode_item<T: Message + Default>(name: &[u8], value: &[u8]) -> Result<T, OpenStateError> {
     T::decode(value).map_err(|error| damage_error(name, &error.to_string()))
 }
 

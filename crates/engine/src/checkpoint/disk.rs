@@ -119,6 +119,21 @@ impl DiskCheckpoint {
         })
     }
 
+    /// Adds all metadata to the records that were imported, and makes both durable.
+    pub(super) fn commit_imported(
+        &self,
+        metadata: Vec<(Bytes, Bytes)>,
+        applied: u64,
+    ) -> Result<(), StoreError> {
+        self.with_write_state(|state| {
+            // A map is built much faster at once than by adding to it.
+            let mut all = metadata.into_iter().map(|(name, value)| (name, Some(value))).collect();
+            state.metadata.append(&mut all);
+            state.applied = applied;
+            self.commit(state)
+        })
+    }
+
     fn with_write_state<T>(
         &self,
         work: impl FnOnce(&mut WriteState) -> Result<T, StoreError>,

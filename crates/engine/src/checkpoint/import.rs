@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::directory::CheckpointDirectory;
 use super::durable_files::{read_if_exists, remove_file, replace_file};
-use super::{Batch, Block, Catalog, Checkpoint, DiskCheckpoint};
+use super::{Block, Catalog, Checkpoint, DiskCheckpoint};
 use crate::mvcc::{Record, Revision, StoreError};
 
 /// The name of the file with the ID of the snapshot. Only a checkpoint that is still being imported
@@ -116,9 +116,7 @@ impl SnapshotImport {
         applied: u64,
     ) -> Result<ImportedSnapshot, StoreError> {
         let SnapshotImport { checkpoint_directory, dir, checkpoint } = self;
-        let metadata = metadata.into_iter().map(|(name, value)| (name, Some(value))).collect();
-        checkpoint.write(&Batch { metadata, applied, ..Batch::default() })?;
-        checkpoint.flush()?;
+        checkpoint.commit_imported(metadata, applied)?;
         Ok(ImportedSnapshot { checkpoint_directory, dir, checkpoint: Arc::new(checkpoint) })
     }
 

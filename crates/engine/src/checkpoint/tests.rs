@@ -72,10 +72,11 @@ fn after_any_writes_copies_and_crashes_it_has_what_was_flushed() {
                 let puts = (next..next + step % 9).map(record).collect();
                 next += step % 9;
                 let removed = |it| record(next.saturating_sub(mix(step * 16 + it) % 200)).revision;
-                let metadata = vec![(
-                    (step % 5).to_string().into(),
-                    (step % 3 > 0).then(|| step.to_string().into()),
-                )];
+                // Runs of names fill and empty whole leaves of sled, before, between and after those that it has.
+                let name_at = |offset| format!("{:03}", mix(step) % 200 + offset).into();
+                let value = (step % 3 > 0).then(|| step.to_string().into());
+                let metadata =
+                    (0..step % 70).map(|offset| (name_at(offset), value.clone())).collect();
                 let batch = Batch {
                     puts,
                     removes: (0..step % 16).map(removed).collect(),

@@ -15,6 +15,7 @@
 //! A commit is stored completely or not at all: a flush makes all writes before it durable
 //! together, and sled flushes only when it is told to.
 
+mod changes;
 mod handle;
 mod layout;
 mod metadata_seal;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::changes::apply_changes;
 use self::handle::{Db, SledHandle};
 use self::layout::{
     CheckpointHeader, ContentChecksum, EntryHash, FORMAT, FORMER_FORMAT, HEADER_KEY, metadata_key,
@@ -179,20 +181,7 @@ impl Catalog {
         let mut header = self.header.lock();
         header.applied = applied;
         self.sled.run("write to sled", |db| {
-            for (name, value) in changes {
-                let key = metadata_key(&name);
-                // These are single operations, because sled merges no empty leaves after a batch.
-                let old = match value {
-                    Some(value) => {
-                        header.content_checksum.add(EntryHash::of_metadata(&name, &value));
-                        db.insert(key, &value[..])?
-                    }
-                    None => db.remove(key)?,
-                };
-                if let Some(old) = old {
-                    header.content_checksum.remove(EntryHash::of_metadata(&name, &old));
-                }
-            }
+            apply_changes(db, changes, &mut header.content_checksum)?;
             db.insert(HEADER_KEY, header.encode())?;
             db.flush()
         })?;
