@@ -181,3 +181,24 @@ pub struct LogReport {
     /// Where the log is damaged, if it is. Acknowledged entries from this record on may be lost.
     pub damage: Option<LogDefect>,
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_segments_of_members_differ_by_up_to_a_sixteenth() {
+        let segment_bytes = |number| {
+            let incarnation = Incarnation(number);
+            let ids = MemberIds { cluster: ClusterId(1), member: MemberId(1), incarnation };
+            LogOptions::for_member(ids).segment_bytes
+        };
+        let sizes: BTreeSet<_> = (0..2000).map(segment_bytes).collect();
+
+        let largest = LogOptions::default().segment_bytes;
+        assert!(sizes.len() > 200, "{}", sizes.len());
+        assert!(sizes.iter().all(|bytes| (largest / 16 * 15..=largest).contains(bytes)));
+    }
+}

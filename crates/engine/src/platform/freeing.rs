@@ -49,7 +49,7 @@ fn run(removed_files: &Receiver<File>) {
     let mut backlog = Backlog::default();
     while let Ok(first) = removed_files.recv() {
         backlog.add(first);
-        while let Some(pause) = backlog.take_step() {
+        while let Some(pause) = backlog.take_step(available_bytes) {
             thread::sleep(pause);
             for file in removed_files.try_iter() {
                 backlog.add(file);
@@ -74,9 +74,9 @@ impl Backlog {
     }
 
     /// Shortens or closes the oldest file, and returns the pause before the next step; `None` if there was no file.
-    fn take_step(&mut self) -> Option<Duration> {
+    fn take_step(&mut self, available_bytes: impl Fn(&File) -> Option<u64>) -> Option<Duration> {
         let (file, length) = self.0.pop_front()?;
-        if !has_room(&file) {
+        if available_bytes(&file).is_none_or(|bytes| bytes < SHORT_OF_ROOM_BYTES) {
             return Some(Duration::ZERO);
         }
 
@@ -88,9 +88,9 @@ impl Backlog {
     }
 }
 
-fn has_room(file: &File) -> bool {
-    rustix::fs::fstatvfs(file)
-        .is_ok_and(|volume| volume.f_bavail.saturating_mul(volume.f_frsize) >= SHORT_OF_ROOM_BYTES)
+fn available_bytes(file: &File) -> Option<u64> {
+    let volume = rustix::fs::fstatvfs(file).ok()?;
+    Some(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
 /// The pause halves with each unit of the backlog.
@@ -117,8 +117,8 @@ mod tests {
         fs::remove_file(path).unwrap();
         let mut backlog = Backlog::default();
         backlog.add(owned);
-        std::iter::from_fn(|| backlog.take_step().map(|_| other.metadata().unwrap().len()))
-            .collect()
+        let steps = std::iter::from_fn(|| backlog.take_step(|_| Some(SHORT_OF_ROOM_BYTES)));
+        steps.map(|_| other.metadata().unwrap().len()).collect()
     }
 
     #[test]
@@ -128,6 +128,19 @@ mod tests {
         let (owned, other) = (create(&path), File::open(&path).unwrap());
 
         assert_eq!(lengths_while_freed(&path, owned, &other), [STEP_BYTES + 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_file_is_closed_at_once_if_the_room_is_short_or_unknown() {
+        for available in [Some(SHORT_OF_ROOM_BYTES - 1), None] {
+            let file = tempfile::tempfile().unwrap();
+            file.set_len(LENGTH).unwrap();
+            let mut backlog = Backlog::default();
+            backlog.add(file);
+
+            assert_eq!(backlog.take_step(|_| available), Some(Duration::ZERO));
+            assert_eq!(backlog.take_step(|_| available), None);
+        }
     }
 
     #[test]
@@ -158,7 +171,7 @@ mod tests {
         backlog.add(owned);
         assert_eq!(announce_reader(&reader, &path).unwrap_err().kind(), io::ErrorKind::NotFound);
 
-        while backlog.take_step().is_some() {}
+        while backlog.take_step(available_bytes).is_some() {}
         assert_eq!(announce_reader(&reader, &path).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 

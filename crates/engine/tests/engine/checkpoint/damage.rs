@@ -2,6 +2,7 @@
 //! above all no store that goes on with less than was in it.
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,6 +246,15 @@ async fn the_scrub_finds_a_damaged_value_which_is_never_served_and_prevents_the_
     assert!(matches!(writer.stop(), Err(StoreError::Damaged(_))));
     assert!(matches!(checkpoint.get(at(LAST)), Err(StoreError::Damaged(_))));
     assert_eq!(checkpoint.get(at(1)), Ok(Some(record(1))));
+
+    let mut listed = Vec::new();
+    let list = checkpoint.get_many(&[at(1), at(LAST)], &mut |found| {
+        listed.push(found.to_record());
+        ControlFlow::Continue(())
+    });
+    assert!(matches!(list, Err(StoreError::Damaged(_))), "{list:?}");
+    assert_eq!(listed, [record(1)]);
+
     drop(checkpoint);
     assert!(matches!(open(), Err(StoreError::Damaged(_))));
     flip();
