@@ -3,6 +3,7 @@
 
 mod entries;
 mod etcd_check;
+pub(crate) mod growing_log;
 mod guard;
 mod layout;
 mod logs;

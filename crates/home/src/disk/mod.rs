@@ -91,7 +91,7 @@ impl NodeHome {
         data::read_ids(&self.data_dir()).map_err(|error| HomeError::described(&error))
     }
 
-    /// [`data::check_log`] of the node's data.
+    /// [`data::check_log`] of the node's data. The node may be running.
     ///
     /// # Errors
     ///
@@ -100,7 +100,13 @@ impl NodeHome {
         if let Some(result) = delegate(self, &ReadTask::CheckLog, None) {
             return result;
         }
-        data::check_log(&self.data_dir()).map_err(|error| HomeError::described(&error))
+
+        let check = || data::check_log(&self.data_dir());
+        let mut checked = check();
+        if data::growing_log::is_doubtful(&checked) && self.is_locked()? {
+            checked = data::growing_log::confirm(checked, check);
+        }
+        checked.map_err(|error| HomeError::described(&error))
     }
 
     /// [`data::find_etcd_damage`] of the node's data; `None` while an etcd runs on it.

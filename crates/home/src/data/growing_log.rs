@@ -1,0 +1,81 @@
+//! Tells damage of a log from what only looks like it, because its member writes while it is read.
+//!
+//! The reader may find an end with later records behind it, miss a segment that is begun meanwhile, or list one that is
+//! then deleted. None of these happens twice at the same place, as damage does.
+
+use std::io::ErrorKind;
+
+use crate::wal::{WalError, WalReport};
+
+type Checked = Result<Option<WalReport>, WalError>;
+
+const MAX_FURTHER_READS: usize = 2;
+
+/// Whether a running member can have caused this result.
+pub(crate) fn is_doubtful(checked: &Checked) -> bool {
+    match checked {
+        Ok(report) => report.as_ref().is_some_and(|report| report.damage.is_some()),
+        Err(WalError::Io { source, .. }) => source.kind() == ErrorKind::NotFound,
+        Err(WalError::Damaged(_)) => true,
+    }
+}
+
+/// Reads the log of a running member again after a doubtful result. If each read gets further than the one before, only
+/// the end of the log is moving.
+pub(crate) fn confirm(mut checked: Checked, mut check_again: impl FnMut() -> Checked) -> Checked {
+    let last_index = |checked: &Checked| Some(checked.as_ref().ok()?.as_ref()?.last_index);
+
+    for _ in 0..MAX_FURTHER_READS {
+        let former_index = last_index(&checked);
+        checked = check_again();
+        if !is_doubtful(&checked) || last_index(&checked) <= former_index {
+            return checked;
+        }
+    }
+    Ok(checked?.map(|report| WalReport { damage: None, ..report }))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::LogDefect;
+
+    use super::*;
+
+    fn intact(last_index: u64) -> WalReport {
+        WalReport { last_index, ..WalReport::default() }
+    }
+
+    fn damaged(last_index: u64) -> WalReport {
+        let defect = LogDefect { file: "log".into(), offset: last_index, what: String::new() };
+        WalReport { damage: Some(defect), ..intact(last_index) }
+    }
+
+    #[test]
+    fn only_damage_that_stays_is_reported() {
+        for (reads, verdict) in [
+            (vec![damaged(5), intact(5)], intact(5)),
+            (vec![damaged(5), damaged(6), damaged(7)], intact(7)),
+            (vec![damaged(5), damaged(5)], damaged(5)),
+            (vec![damaged(5), damaged(4)], damaged(4)),
+            (vec![damaged(5), damaged(6), damaged(6)], damaged(6)),
+        ] {
+            let mut reads = reads.into_iter().map(|report| Ok(Some(report)));
+            let first = reads.next().unwrap();
+
+            assert_eq!(confirm(first, || reads.next().unwrap()).unwrap(), Some(verdict));
+            assert_eq!(reads.count(), 0);
+        }
+    }
+
+    #[test]
+    fn a_deleted_segment_is_doubted_but_a_failing_disk_is_not() {
+        let failed =
+            |kind: ErrorKind| Err(WalError::Io { path: "log".into(), source: kind.into() });
+        assert!(is_doubtful(&failed(ErrorKind::NotFound)));
+        assert!(!is_doubtful(&failed(ErrorKind::Other)));
+
+        let confirmed = confirm(failed(ErrorKind::NotFound), || Ok(Some(intact(5))));
+        assert_eq!(confirmed.unwrap(), Some(intact(5)));
+        assert!(confirm(failed(ErrorKind::NotFound), || failed(ErrorKind::NotFound)).is_err());
+    }
+}
