@@ -246,16 +246,11 @@ fn describe_result(cluster: &Cluster, offer: &Offer, switched: &Switched) -> Vec
     ];
 
     let Some(present) = present else { return lines };
-    if offer.not_archived.is_some() {
-        lines.push(
-            "If the backups lack the writes that were given up, see docs/recover.md#take-a-restore-back-without-backups"
-                .to_owned(),
-        );
-    }
-    lines.push(format!(
-        "To take this back: {} --at {}",
-        cluster.restore_command(),
-        present.revision
-    ));
+    lines.push(if offer.not_archived.is_some() {
+        "To take this back, restore the data that was set aside: docs/recover.md#take-a-restore-back-without-backups"
+            .to_owned()
+    } else {
+        format!("To take this back: {} --at {}", cluster.restore_command(), present.revision)
+    });
     lines
 }

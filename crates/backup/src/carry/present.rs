@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate_client::{Client, Status, WatchUpdate};
+use quorate_client::{Client, ClientError, Status, WatchUpdate};
 use quorate_cluster::restoring::PresentState;
 use quorate_cluster::{ClusterId, RestoreFence};
 use quorate_io::clock::Clock;
@@ -14,6 +14,8 @@ use quorate_io::proto::mvccpb::KeyValue;
 use crate::{BackedUpCluster, BackupError, Result, block_on};
 
 const CONCURRENT_CALLS: usize = 64;
+/// There is a call for each lease and each key, and one that is slow must not undo the work of all others.
+const MAX_ATTEMPTS: usize = 5;
 /// How often a member is asked for the fence. Clients wait from the moment at which it is raised.
 const FENCE_POLL_PERIOD: Duration = Duration::from_millis(25);
 /// How often the copy is brought up to date meanwhile, so that little is left to do behind the fence.
@@ -133,17 +135,21 @@ impl PresentLeases {
 
         let ids = client.lease_ids(endpoint).await?;
         let read_lease = |id| async move {
-            client.lease_with_keys(endpoint, id).await.map(|lease| Some((id, lease?)))
+            let answer = repeat_if_slow(|| client.lease_with_keys(endpoint, id)).await;
+            answer.map(|lease| Some((id, lease?)))
         };
         let mut leases = stream::iter(ids).map(read_lease).buffer_unordered(CONCURRENT_CALLS);
         let mut names = Vec::new();
         while let Some(answer) = leases.try_next().await? {
             let Some((id, lease)) = answer else { continue };
             self.ttls.insert(id, lease.granted_ttl);
-            names.extend(lease.keys);
+            // Each name would otherwise keep the buffer of its answer.
+            names.extend(lease.keys.iter().map(|name| name.to_vec()));
         }
 
-        let read_key = |name: Bytes| async move { client.get_key_value(endpoint, &name).await };
+        let read_key = |name: Vec<u8>| async move {
+            repeat_if_slow(|| client.get_key_value(endpoint, &name)).await
+        };
         let mut keys = stream::iter(names).map(read_key).buffer_unordered(CONCURRENT_CALLS);
         while let Some(answer) = keys.try_next().await? {
             if let Some(kv) = answer {
@@ -203,8 +209,10 @@ impl PresentLeases {
         self.ttls.retain(|id, _| ids.contains(id));
         ids.retain(|id| !self.ttls.contains_key(id));
 
-        let read_ttl =
-            |id| async move { client.granted_ttl(endpoint, id).await.map(|ttl| Some((id, ttl?))) };
+        let read_ttl = |id| async move {
+            let answer = repeat_if_slow(|| client.granted_ttl(endpoint, id)).await;
+            answer.map(|ttl| Some((id, ttl?)))
+        };
         let mut ttls = stream::iter(ids).map(read_ttl).buffer_unordered(CONCURRENT_CALLS);
         while let Some(answer) = ttls.try_next().await? {
             self.ttls.extend(answer);
@@ -213,5 +221,47 @@ impl PresentLeases {
         // The other leases have ended, and their keys go with them.
         self.keys.retain(|_, kv| self.ttls.contains_key(&kv.lease));
         Ok(())
+    }
+}
+
+async fn repeat_if_slow<T, Answer>(call: impl Fn() -> Answer) -> Result<T, ClientError>
+where
+    Answer: Future<Output = Result<T, ClientError>>,
+{
+    for _ in 1..MAX_ATTEMPTS {
+        match call().await {
+            Err(ClientError::Timeout { .. }) => {}
+            answer => return answer,
+        }
+    }
+    call().await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Whether a call succeeds that fails so often, and the number of its attempts.
+    async fn outcome(failures: usize, error: impl Fn() -> ClientError) -> (bool, usize) {
+        let attempts = Cell::new(0);
+        let call = || {
+            attempts.update(|count| count + 1);
+            std::future::ready(if attempts.get() > failures { Ok(()) } else { Err(error()) })
+        };
+        (repeat_if_slow(call).await.is_ok(), attempts.get())
+    }
+
+    #[tokio::test]
+    async fn a_slow_call_is_repeated_a_few_times_but_not_one_that_finds_no_member() {
+        let (call, after) = ("get", Duration::from_secs(3));
+        let slow = || ClientError::Timeout { call, endpoint: String::new(), after };
+        assert_eq!(outcome(MAX_ATTEMPTS - 1, slow).await, (true, MAX_ATTEMPTS));
+        assert_eq!(outcome(MAX_ATTEMPTS, slow).await, (false, MAX_ATTEMPTS));
+
+        let unreachable =
+            || ClientError::Unreachable { call, endpoint: String::new(), source: "refused".into() };
+        assert_eq!(outcome(1, unreachable).await, (false, 1));
     }
 }
