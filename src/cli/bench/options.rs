@@ -136,7 +136,8 @@ pub(super) struct AmountOptions {
     /// The rate of all clients together, in operations per second; 0 = as fast as they are answered
     ///
     /// With a rate, each operation has a time at which it is due. If all clients are busy then, the
-    /// operation waits, and this time counts as part of its latency.
+    /// operation waits, and this time counts as part of its latency. So a rate that the cluster cannot
+    /// bear makes puts and reads go on after --duration, until all that were due are answered.
     #[arg(long, value_name = "N", default_value_t = 0.0, value_parser = parse_rate)]
     pub(super) rate: f64,
     /// Run the same load for this time before the measurement begins
