@@ -57,8 +57,9 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
         let generation = it.object().await.and_then(|it| it.metadata.generation);
         until("only the alarm to be left", seconds(120), async || {
             let status = it.status().await;
-            let has_room = status.blocked.is_some_and(|it| {
-                it.message.contains("fit the quota") && it.unblock.contains("quorate maintain")
+            let has_room = status.blocked.is_some_and(|blocked| {
+                blocked.message.contains("fit the quota")
+                    && blocked.unblock.contains(r#""maintain":{"#)
             });
             let is_rolled =
                 status.observed_generation == generation && served_by(it).await.len() == 3;
