@@ -41,6 +41,8 @@ async fn the_only_member_keeps_its_keys_although_its_claim_is_deleted() {
         desk.kubectl(&format!("wait --for=jsonpath={{.status.phase}}=Released pv/{volume} --timeout=100s"));
         scenario.patch(json!({"paused": false})).await;
 
+        // While the pod was still there, the same problem had another remedy.
+        desk.wait_for("RecoveryRequired", "listed as Released");
         desk.act_as_told("RecoveryRequired", async |_, listed| {
             let is_released = |line: &str| line.contains(&name) && line.contains("Released");
             assert!(listed.lines().any(is_released), "{listed}");

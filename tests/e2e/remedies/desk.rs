@@ -79,10 +79,12 @@ impl<'a> Desk<'a> {
         self.run(found.unwrap_or_else(|| panic!("no command has {words}: {problem:#?}"))).ok()
     }
 
-    /// Waits for a problem whose cause has these words.
+    /// Waits for a problem whose cause or one of whose remedies has these words.
     pub(crate) fn wait_for(&self, reason: &str, words: &str) -> Problem {
-        let is_meant =
-            |problem: &&Problem| problem.reason == reason && problem.cause.contains(words);
+        let is_meant = |problem: &&Problem| {
+            let is_in_remedy = problem.remedies.iter().any(|remedy| remedy.text.contains(words));
+            problem.reason == reason && (problem.cause.contains(words) || is_in_remedy)
+        };
 
         block_in_place(|| {
             eventually(reason, PATIENCE, || {
