@@ -20,15 +20,19 @@ pub(crate) fn is_doubtful(checked: &Checked) -> bool {
     }
 }
 
-/// Reads the log of a running member again after a doubtful result. If each read gets further than the one before, only
-/// the end of the log is moving.
+/// Reads the log of a running member again after a doubtful result. If each read gets further than the one before, and
+/// finds its defect at another place, only the end of the log is moving.
 pub(crate) fn confirm(mut checked: Checked, mut check_again: impl FnMut() -> Checked) -> Checked {
-    let last_index = |checked: &Checked| Some(checked.as_ref().ok()?.as_ref()?.last_index);
+    let report = |checked: &Checked| checked.as_ref().ok().cloned().flatten();
+    let last_index = |checked: &Checked| Some(report(checked)?.last_index);
+    let place =
+        |checked: &Checked| report(checked)?.damage.map(|defect| (defect.file, defect.offset));
 
     for _ in 0..MAX_FURTHER_READS {
-        let former_index = last_index(&checked);
-        checked = check_again();
-        if !is_doubtful(&checked) || last_index(&checked) <= former_index {
+        let former = std::mem::replace(&mut checked, check_again());
+        let has_moved =
+            last_index(&checked) > last_index(&former) && place(&checked) != place(&former);
+        if !is_doubtful(&checked) || !has_moved {
             return checked;
         }
     }
@@ -52,7 +56,12 @@ mod tests {
 
     #[test]
     fn only_damage_that_stays_is_reported() {
+        // A missing first segment does not keep the reader from the growing end.
+        let damaged_before = |last_index| WalReport { last_index, ..damaged(0) };
+
         for (reads, verdict) in [
+            (vec![damaged_before(5), damaged_before(6)], damaged_before(6)),
+            (vec![damaged(5), damaged_before(6), damaged_before(7)], damaged_before(7)),
             (vec![damaged(5), intact(5)], intact(5)),
             (vec![damaged(5), damaged(6), damaged(7)], intact(7)),
             (vec![damaged(5), damaged(5)], damaged(5)),
