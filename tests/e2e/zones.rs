@@ -71,7 +71,8 @@ async fn a_returned_zone_strands_no_member_and_the_printed_command_spreads_them_
         .await;
         println!("  {}", problem.cause);
         let command = problem.remedies[0].command.clone().expect("a command");
-        let (_, node) = command.rsplit_once('=').expect("it names a node");
+        let named = command.split_once(r#""node":""#).and_then(|(_, rest)| rest.split_once('"'));
+        let (node, _) = named.expect("it names a node");
 
         scenario.pod_comes_back(node).await;
         let pod = scenario.pod(node).await;
